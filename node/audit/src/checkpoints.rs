@@ -39,8 +39,7 @@ async fn publish(audit: &Audit, state: &StateHandle) {
         tokio::time::sleep(pause).await;
         let (settled_time, recorded) = {
             let directory = state.local();
-            let is_supported = directory.cluster().feature_level >= AuditCheckpoint::FEATURE_LEVEL;
-            let member = directory.member(node_id).filter(|_| is_supported).cloned();
+            let member = directory.member(node_id).cloned();
             (directory.settled_time(), member)
         };
         audit
@@ -143,7 +142,7 @@ pub fn of_downstream(cluster_id: &str, reported: Vec<api::Checkpoint>) -> Vec<Au
 /// fail. So only the SPIFFE ID that first reported a cluster ID may introduce keys for it.
 pub fn checkpoints_to_keep(directory: &Directory, report: &Child) -> Vec<AuditCheckpoint> {
     let cluster = directory.cluster();
-    if cluster.feature_level < AuditCheckpoint::FEATURE_LEVEL || cluster.id == report.cluster_id {
+    if cluster.id == report.cluster_id {
         return Vec::new();
     }
     let mut kept = report.audit_checkpoints.clone();

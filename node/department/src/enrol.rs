@@ -6,8 +6,8 @@ use chancery_identity::bundle::Bundle;
 use chancery_issuance::upstream::parent::Enrolment;
 use chancery_raft_store::Directory;
 use chancery_raft_store::apply::hidden_token;
-use chancery_raft_store::command::{EnrolDepartment, RETURNS_LEVEL};
-use chancery_raft_store::model::{Agent, Department, Entry, Policy, Selector};
+use chancery_raft_store::command::EnrolDepartment;
+use chancery_raft_store::model::{Agent, Department, Entry, Selector};
 
 use crate::returns::{WINDOW_DEFAULT, check_window};
 
@@ -60,18 +60,13 @@ pub fn prepare(
     };
     // The department's nodes must be able to read it.
     Enrolment::parse(enrolment.to_json().as_bytes())?;
-    // Older members would not find a hidden token.
-    let stored = |token: &str| match directory.cluster().feature_level >= Policy::FEATURE_LEVEL {
-        true => hidden_token(token),
-        false => token.to_owned(),
-    };
     let entry = |number| Entry {
         id: uuid_v4().into(),
         spiffe_path: department.server_path().into(),
         parent_path: format!(
             "{}{}",
             Agent::JOIN_TOKEN_PATH,
-            stored(&enrolment.join_token(number))
+            hidden_token(&enrolment.join_token(number))
         )
         .into(),
         selectors: vec![Selector {
@@ -82,16 +77,13 @@ pub fn prepare(
         downstream: true,
         ..Entry::default()
     };
-    let default = (directory.cluster().feature_level >= RETURNS_LEVEL).then_some(WINDOW_DEFAULT);
     let command = EnrolDepartment {
         name: department.name.clone(),
         entries: (0..enrolment.nodes).map(entry).collect(),
         ttl,
-        return_within: request
-            .return_within
-            .or(default)
-            .map(check_window)
-            .transpose()?,
+        return_within: Some(check_window(
+            request.return_within.unwrap_or(WINDOW_DEFAULT),
+        )?),
     };
     Ok((enrolment, command))
 }

@@ -8,7 +8,7 @@ use chancery_identity::bundle::X509Authority;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::SyncEstate;
-use chancery_raft_store::model::{Department, Estate, FederatedBundle, Policy};
+use chancery_raft_store::model::{Department, Estate, FederatedBundle};
 use prost::Message as _;
 
 use crate::{locks, record};
@@ -91,22 +91,8 @@ pub fn response(
             .map(|b| (bundles.message)(b)),
     };
     let sight = crate::sight::Sight::default().without_tokens();
-    let mut message = department
-        .as_ref()
-        .map(|d| record::message(&sight.department_in(directory, d)));
-    if let Some(limits) = message.as_mut().and_then(|message| message.limits.as_mut()) {
-        let departments = directory.departments();
-        let is_of_older_parent = departments.of_server(path).is_none()
-            && departments
-                .own()
-                .is_some_and(|own| own.limits.policy.is_none());
-        // In both cases, nobody could change the default.
-        limits.policy.take_if(|_| {
-            is_of_older_parent || directory.cluster().feature_level < Policy::FEATURE_LEVEL
-        });
-    }
     api::AttachResponse {
-        department: message,
+        department: department.map(|d| record::message(&sight.department_in(directory, &d))),
         bundles: trust_domains.iter().filter_map(bundle).collect(),
         bundle_changes: Vec::new(),
         locks: Some(locks::passed_on(directory)),
@@ -195,14 +181,8 @@ pub fn next_command(directory: &Directory, wanted: &SyncEstate) -> Option<SyncEs
         });
     let withdrawn = wanted.withdrawn.iter();
     let withdrawn = withdrawn.filter(|name| is_received(name) && stored.bundle(name).is_some());
-    let mut department = wanted.department.clone();
-    if let Some(Department { limits, .. }) = &mut department {
-        limits
-            .policy
-            .take_if(|_| directory.cluster().feature_level < Policy::FEATURE_LEVEL);
-    }
     let command = SyncEstate {
-        department,
+        department: wanted.department.clone(),
         trust_domains: wanted
             .trust_domains
             .iter()

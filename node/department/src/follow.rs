@@ -16,13 +16,12 @@ use chancery_client::bundle_change::ReceivedBundles;
 use chancery_client::servers::is_from_server;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::{Members, SelfStatus};
-use chancery_conditions::catalogue::departments::{ESTATE_OUTDATED, LOCKS_NOT_ENFORCED};
+use chancery_conditions::catalogue::departments::ESTATE_OUTDATED;
 use chancery_identity::bundle::{Bundle, X509Authority};
 use chancery_identity::id::TrustDomain;
 use chancery_issuance::upstream::parent::Parent;
 use chancery_issuance::upstream::{KeysInUse, Upstream as _};
 use chancery_raft_store::command::SyncEstate;
-use chancery_raft_store::model::Lock;
 use chancery_raft_store::{Actor, Command};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -46,7 +45,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(60);
 /// Range of the first pause after a failure, and longest pause.
 const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Pause if the parent is SPIRE or an older version.
+/// Pause if the parent is SPIRE.
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(60);
 /// Time without a stream after which that is a condition.
 const OUTDATED_AFTER: Duration = Duration::from_secs(10);
@@ -88,10 +87,7 @@ impl Follower {
             self.until_leading(true).await;
             let status = watch::Sender::new(self.members.report(&*self.this));
             tokio::select! {
-                () = self.until_leading(false) => {
-                    ESTATE_OUTDATED.clear("");
-                    LOCKS_NOT_ENFORCED.clear("");
-                }
+                () = self.until_leading(false) => ESTATE_OUTDATED.clear(""),
                 () = self.follow(&status) => {}
                 () = self.survey(&status) => {}
                 () = yield_to_admitted_voters(&self.state, status.subscribe(), &mut hand_over_at) => {}
@@ -172,7 +168,7 @@ impl Follower {
         };
         let opened = servers.open(|channel| open(channel, request.clone())).await;
         let ((requests, mut responses, mut first), address) = opened?;
-        let mut waiting_locks = self.record_locks(first.locks.take()).await?;
+        self.record_locks(first.locks.take()).await?;
         self.record(received, first).await?;
         ESTATE_OUTDATED.clear("");
         let mut checks = tokio::time::interval(INTERVAL);
@@ -184,15 +180,12 @@ impl Follower {
                         servers.avoid(&address);
                     })?;
                     let mut response = response.ok_or_else(ended)?;
-                    waiting_locks = self.record_locks(response.locks.take()).await?;
+                    self.record_locks(response.locks.take()).await?;
                     self.record(received, response).await?;
                     // The parent waits for the report of a suspension or a lock.
                     checks.reset_immediately();
                 }
                 _ = checks.tick() => {
-                    if waiting_locks.is_some() {
-                        waiting_locks = self.record_locks(waiting_locks).await?;
-                    }
                     let report = self.report(own);
                     if is_due(&sent, &report, sent_at.elapsed()) && requests.try_send(report.clone()).is_ok() {
                         (sent, sent_at) = (report, Instant::now());
@@ -222,21 +215,14 @@ impl Follower {
         }
     }
 
-    /// Takes over the parent's locks. Returns them if this cluster's feature level is too low for that.
-    async fn record_locks(&self, sent: Option<Inherited>) -> Result<Option<Inherited>, Status> {
+    /// Takes over the parent's locks.
+    async fn record_locks(&self, sent: Option<Inherited>) -> Result<(), Status> {
         let (sent, actor, mut last) = (sent.unwrap_or_default(), Actor::internal("parent"), None);
         loop {
             let now = self.state.own_clock();
             let Some(command) = locks::next_command(&self.state.local(), &sent, now) else {
-                LOCKS_NOT_ENFORCED.clear("");
-                return Ok(None);
+                return Ok(());
             };
-            if self.state.local().cluster().feature_level < Lock::FEATURE_LEVEL {
-                let level = Lock::FEATURE_LEVEL;
-                let cause = format!("the parent's locks need feature level {level}");
-                LOCKS_NOT_ENFORCED.raise("", cause);
-                return Ok(Some(sent));
-            }
             if last.replace(command.clone()).as_ref() == Some(&command) {
                 return Err(Status::failed_precondition(
                     "this cluster did not accept the parent's locks",

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chancery_api::chancery::department::v1::Membership;
 use chancery_base::duration::format_duration;
 use chancery_raft_store::Directory;
-use chancery_raft_store::command::{NoteDownstreamMember, STRICTER_RULES_LEVEL};
+use chancery_raft_store::command::NoteDownstreamMember;
 use chancery_raft_store::model::{AuthorityKind, AuthorityStatus, DownstreamMember};
 
 /// Seconds for the nodes of a new enrolment.
@@ -95,8 +95,7 @@ pub fn next_removal(
                 path,
                 member: DownstreamMember {
                     removed: true,
-                    refused: member.cluster_id == reported.cluster_id
-                        && directory.cluster().feature_level >= STRICTER_RULES_LEVEL,
+                    refused: member.cluster_id == reported.cluster_id,
                     ..member.clone()
                 },
             })

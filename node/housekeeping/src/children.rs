@@ -3,15 +3,12 @@
 use std::collections::BTreeSet;
 
 use chancery_raft_store::Directory;
-use chancery_raft_store::command::{PruneChildren, SyncUpstream};
+use chancery_raft_store::command::PruneChildren;
 use chancery_raft_store::model::{BundleAuthority, Child, ClusterTime};
 
 /// The command that removes what is no longer needed, if there is anything.
 pub(super) fn prune_children(directory: &Directory, time: ClusterTime) -> Option<PruneChildren> {
     let now = time.settled().unix_seconds();
-    if directory.cluster().feature_level < SyncUpstream::FEATURE_LEVEL {
-        return None;
-    }
     // Clusters with a CA certificate that is still trusted.
     let cas = directory.downstream_cas();
     let holders: BTreeSet<_> = cas
@@ -52,9 +49,9 @@ pub(super) fn prune_children(directory: &Directory, time: ClusterTime) -> Option
 #[allow(clippy::unwrap_used)]
 mod tests {
     use chancery_raft_store::model::{
-        Authority, AuthorityKind, AuthorityStatus, BundleAuthority, Cluster, DownstreamCa, Entry,
+        Authority, AuthorityKind, AuthorityStatus, BundleAuthority, DownstreamCa, Entry,
     };
-    use chancery_raft_store::view::{Table, meta};
+    use chancery_raft_store::view::Table;
     use prost::Message;
 
     use super::*;
@@ -69,11 +66,6 @@ mod tests {
     /// A key that `/nested` published long ago; its entry exists.
     fn directory() -> Directory {
         let mut directory = Directory::default();
-        let cluster = Cluster {
-            feature_level: 5,
-            ..Cluster::default()
-        };
-        put(&mut directory, Table::Meta, meta::CLUSTER, &cluster);
         let entry = Entry {
             id: "e".into(),
             sequence: 1,

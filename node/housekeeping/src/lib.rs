@@ -27,8 +27,8 @@ use chancery_identity::id::TrustDomain;
 use chancery_issuance::authority::events::pruned_authority;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{
-    Command, NoteHolders, Outcome, PruneAgents, PruneBundle, PruneEntries, PruneHolders,
-    PruneJoinTokens, Refusal,
+    Command, Outcome, PruneAgents, PruneBundle, PruneEntries, PruneHolders, PruneJoinTokens,
+    Refusal,
 };
 use chancery_raft_store::model::{BundleAuthority, ClusterTime, Entry, NodeTime};
 
@@ -363,9 +363,6 @@ fn expired_join_tokens(directory: &Directory, now: i64) -> Option<PruneJoinToken
 }
 
 fn expired_holders(directory: &Directory, now: i64) -> Option<PruneHolders> {
-    if directory.cluster().feature_level < NoteHolders::FEATURE_LEVEL {
-        return None;
-    }
     let ended = directory.ledger().ended_before(now).take(HOLDERS_MAX);
     let keys: Vec<_> = ended.cloned().collect();
     (!keys.is_empty()).then_some(PruneHolders { keys })

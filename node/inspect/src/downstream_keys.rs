@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chancery_raft_store::Directory;
-use chancery_raft_store::command::ORIGINS_LEVEL;
 use chancery_raft_store::model::{Agent, Department};
 use chancery_telemetry::rfc3339;
 
@@ -45,11 +44,6 @@ pub fn publishers(directory: &Directory) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Whether every member knows `rotate -downstream`.
-pub fn can_rotate(directory: &Directory) -> bool {
-    directory.cluster().feature_level >= ORIGINS_LEVEL
-}
-
 /// Names the keys that a server has published.
 pub fn describe(directory: &Directory, path: &str) -> Option<String> {
     let keys = directory
@@ -65,11 +59,8 @@ pub fn describe(directory: &Directory, path: &str) -> Option<String> {
 }
 
 /// How to revoke the keys of the server with this SPIFFE ID.
-pub fn remedy(directory: &Directory, id: &str) -> String {
-    match can_rotate(directory) {
-        true => format!("run `chancery rotate -compromised -downstream {id}`"),
-        false => "run `chancery localauthority jwt taint` and `revoke` for each key in `chancery cluster children`".to_owned(),
-    }
+pub fn remedy(id: &str) -> String {
+    format!("run `chancery rotate -compromised -downstream {id}`")
 }
 
 /// What a stolen server can still sign after its department was suspended or deleted.
@@ -81,7 +72,7 @@ pub fn warnings(directory: &Directory, department: &Department, now: i64) -> Vec
             Some(format!(
                 "the {} stay trusted, and can sign for any SPIFFE ID. If a server is stolen, {}",
                 describe(directory, path)?,
-                remedy(directory, &directory.spiffe_id(path))
+                remedy(&directory.spiffe_id(path))
             ))
         });
     let cas = directory

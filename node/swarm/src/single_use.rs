@@ -15,7 +15,7 @@ use chancery_api::chancery::swarm::v1::swarm_peer_client::SwarmPeerClient;
 use chancery_cluster::Leadership;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::wpt::TTL_SECONDS;
-use chancery_raft_store::command::{SWARM_GUARDS_LEVEL, UseProof};
+use chancery_raft_store::command::UseProof;
 use chancery_raft_store::{Actor, Command, Refusal};
 use chancery_transport::pushback;
 use chancery_web::federation::MemberLink;
@@ -78,16 +78,14 @@ impl SingleUse {
     pub(super) async fn check(&self, proof: UseProof) -> Result<(), Status> {
         let answer = tokio::time::timeout(LIMIT, self.ask_leader(proof)).await;
         let answer = answer.unwrap_or_else(|_| Err(Status::unavailable("it did not answer")));
-        answer.or_else(|status| match status.code() {
-            Code::AlreadyExists => Err(used_before()),
-            // During an upgrade the leader may be older. Each node then has only its own list.
-            Code::Unimplemented if !self.has_guards() => Ok(()),
+        answer.map_err(|status| match status.code() {
+            Code::AlreadyExists => used_before(),
             _ => {
                 let text = format!(
                     "the leader cannot confirm that the proof token is new: {}; try again with a new one",
                     status.message()
                 );
-                Err(pushback::with_pause(Status::unavailable(text), RETRY_AFTER))
+                pushback::with_pause(Status::unavailable(text), RETRY_AFTER)
             }
         })
     }
@@ -99,7 +97,7 @@ impl SingleUse {
         let digest = digest.map_err(|_| Status::invalid_argument("digest must have 16 bytes"))?;
         let (key, leadership) = ((proof.expires_at, digest), consensus.leadership());
         self.in_term(leadership, |term| term.insert(key, now))??;
-        if proof.expires_at > now + TTL_SECONDS && self.has_guards() {
+        if proof.expires_at > now + TTL_SECONDS {
             // Until the log has it, the copy in memory refuses it.
             let recorded = self.record(proof, now).await;
             self.in_term(leadership, |term| term.seen.remove(&key))?;
@@ -196,10 +194,6 @@ impl SingleUse {
 
     fn term(&self) -> MutexGuard<'_, Option<Term>> {
         self.term.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn has_guards(&self) -> bool {
-        self.state.local().cluster().feature_level >= SWARM_GUARDS_LEVEL
     }
 
     fn now(&self) -> i64 {

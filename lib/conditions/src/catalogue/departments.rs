@@ -49,10 +49,6 @@ kinds! {
         meaning: "This cluster does not receive its department's limits and the estate's bundles from its parent, so it would miss a suspension.",
         remedy: "Check that the parent has a quorum and can be reached, and that the department still exists there.",
         runbook: "reference/departments.md#if-the-parent-cannot-be-reached";
-    LOCKS_NOT_ENFORCED: "locks_not_enforced", Critical,
-        meaning: "The parent has locked or rekeyed something, but this cluster cannot enforce that yet.",
-        remedy: "Upgrade all servers of this cluster. It enforces locks ten minutes later.",
-        runbook: "reference/locks.md#nested-clusters";
     SIGN_IN_PROVIDER_FAILING: "sign_in_provider_failing", Warning,
         meaning: "A server cannot fetch the keys of an identity provider, so sign-ins may fail.",
         remedy: "Check the provider and its `issuer` and `ca_file` in the configuration, and run `chancery config reload` after a change. The admin socket works without it.",

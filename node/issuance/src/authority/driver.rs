@@ -34,7 +34,7 @@ use super::intermediate::NotCertified;
 use super::key_check::KeyError;
 use super::keys::cluster_of;
 use super::plan::{self, PlanInput, Step};
-use super::upstream_tasks::{UpstreamTaskError, UpstreamTasks, knows_upstreams};
+use super::upstream_tasks::{UpstreamTaskError, UpstreamTasks};
 use super::{CaKeys, change, key_ref};
 use crate::composer::Composers;
 use crate::issue::{IssueError, Subject};
@@ -216,7 +216,7 @@ impl Driver {
     /// The upstream CA, if this node can call it for new authorities.
     fn upstream_tasks(&self) -> Option<&UpstreamTasks> {
         let upstream_tasks = self.upstream_tasks.as_ref();
-        upstream_tasks.filter(|tasks| !tasks.is_offline() && knows_upstreams(&self.state.local()))
+        upstream_tasks.filter(|tasks| !tasks.is_offline())
     }
 
     /// Runs a step that calls the upstream CA in the background, unless it is running or failed a
@@ -324,8 +324,6 @@ impl Driver {
         seen.retain(|id, _| directory.member(*id).is_some());
         let slots =
             AuthorityKind::ALL.map(|kind| [None, Some(me)].map(|node| plan::slot(kind, node)));
-        let mut kinds = self.settings.kinds.clone();
-        kinds.retain(|kind| directory.cluster().feature_level >= kind.feature_level());
         let has_parent = self
             .upstream_tasks
             .as_ref()
@@ -355,18 +353,12 @@ impl Driver {
             tokenless: self
                 .members
                 .without_token(self.ca_keys.signer().kind().as_str()),
-            kinds,
-            upstream: offline
-                || (self
-                    .upstream_tasks
-                    .as_ref()
-                    .is_some_and(|tasks| !tasks.is_offline())
-                    && knows_upstreams(&directory)),
+            kinds: self.settings.kinds.clone(),
+            upstream: offline || self.upstream_tasks().is_some(),
             upstream_away: self
                 .upstream_tasks
                 .as_ref()
                 .is_some_and(UpstreamTasks::is_unavailable),
-            prunes: directory.cluster().feature_level >= PruneAuthorities::FEATURE_LEVEL,
             now,
             time: consensus.cluster_time(directory.cluster()),
             up_for: whole_seconds(clock.boottime().saturating_sub(started)),

@@ -16,9 +16,7 @@ use chancery_cluster::ProposeError;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_hsm::pkcs11::{ClaimRefused, LoginCoordinator, LoginEnd};
-use chancery_raft_store::command::{
-    ClaimLogin, Command, LoginEnd as End, Refusal, SHORT_FAULTS_LEVEL, SettleLogin,
-};
+use chancery_raft_store::command::{ClaimLogin, Command, LoginEnd as End, Refusal, SettleLogin};
 use chancery_raft_store::model::{LoginAttempt, TokenLogin};
 use chancery_raft_store::{Change, ChangeKind};
 use tokio::runtime::Handle;
@@ -204,8 +202,6 @@ impl Recorder {
                         tracing::debug!(?refusal, "the refusal of a PIN is not recorded yet")
                     }
                 },
-                // Older versions do not coordinate logins.
-                Err(ProposeError::Level { .. }) => return,
                 Err(error) => tracing::debug!(%error, "the refusal of a PIN is not recorded yet"),
             }
             tokio::time::sleep(RECORD_PAUSE).await;
@@ -236,8 +232,9 @@ impl Inner {
     }
 
     async fn claim(&self, serial: &str, purpose: Purpose) -> Result<(), ClaimRefused> {
-        if purpose == Purpose::Repeat && self.feature_level().await? < SHORT_FAULTS_LEVEL {
-            return Err(ClaimRefused::interrupted("this machine"));
+        // A node that has just started has an old state or none. A repeat must know the open login.
+        if purpose == Purpose::Repeat || !self.is_founded() {
+            self.catch_up().await?;
         }
         let until = Instant::now() + OTHERS_WAIT;
         loop {
@@ -286,14 +283,6 @@ impl Inner {
                 .await
             {
                 Ok(outcome) => outcome.accepted().map(drop),
-                Err(ProposeError::Level { .. }) => {
-                    self.granted().take();
-                    // Older versions do not coordinate logins.
-                    if self.feature_level().await? < ClaimLogin::FEATURE_LEVEL {
-                        return Ok(());
-                    }
-                    continue;
-                }
                 // There is no claim to close. The signer retries five times a second, and results
                 // for all those attempts would delay or displace that of its real login.
                 Err(
@@ -324,18 +313,19 @@ impl Inner {
         }
     }
 
-    /// The cluster's feature level. It passes a barrier, because a node that has just started has an
-    /// old state or none.
-    async fn feature_level(&self) -> Result<u32, ClaimRefused> {
+    fn is_founded(&self) -> bool {
+        !self.state.local().cluster().id.is_empty()
+    }
+
+    /// Waits until this node has the current state of a founded cluster.
+    async fn catch_up(&self) -> Result<(), ClaimRefused> {
         let unasked = |why: String| ClaimRefused::Unasked { why };
         let current = self.state.barrier(CLAIM_LIMIT).await;
         current.map_err(|error| unasked(error.to_string()))?;
-        let directory = self.state.local();
-        let cluster = directory.cluster();
-        if cluster.id.is_empty() {
-            return Err(unasked("the cluster is not founded yet".to_owned()));
+        match self.is_founded() {
+            true => Ok(()),
+            false => Err(unasked("the cluster is not founded yet".to_owned())),
         }
-        Ok(cluster.feature_level)
     }
 
     /// The refusal that this node's state predicts for a claim that no operator ordered.
@@ -359,12 +349,8 @@ impl Inner {
         open.is_some_and(|open| self.is_lost(&open))
     }
 
-    /// False until the cluster's feature level supports it.
     fn is_lost(&self, open: &LoginAttempt) -> bool {
-        let directory = self.state.local();
-        let rules = directory.cluster().feature_level >= ClaimLogin::LOST_HOLDER_LEVEL;
-        let is_member = directory.members().any(|m| m.node_id == open.node_id);
-        drop(directory);
+        let is_member = self.state.local().member(open.node_id).is_some();
         let away = || {
             self.started.elapsed() >= UNREACHABLE_AFTER
                 && !self
@@ -372,7 +358,7 @@ impl Inner {
                     .seen_within(UNREACHABLE_AFTER)
                     .contains(&open.node_id)
         };
-        rules && open.node_id != self.state.consensus().me() && (!is_member || away())
+        open.node_id != self.state.consensus().me() && (!is_member || away())
     }
 
     /// Waits until the state of the token's login changes, at most `until`.
@@ -485,7 +471,6 @@ impl LoginCoordinator for Logins {
     }
 
     fn settle(&self, _: &str, end: LoginEnd) {
-        // Without a claim there is nothing to settle: a member runs an older version.
         let Some(mut outcome) = self.inner.granted().take() else {
             return;
         };

@@ -77,8 +77,6 @@ pub struct PlanInput {
     /// Ids of X.509 authorities that the parent has on record for an earlier ID of this cluster. It
     /// keeps only the JWT keys of clusters with a CA certificate.
     pub of_past_epoch: BTreeSet<String>,
-    /// Whether every member knows the command that removes authorities.
-    pub prunes: bool,
     /// This node's clock, Unix seconds.
     pub now: i64,
     /// The cluster's time, which decides what is removed or undone.
@@ -619,7 +617,7 @@ impl<'a> Slot<'a> {
 /// its kind in the trust bundle stays: the command would be refused. The last one before a
 /// [`Lapse`] stays for a day more, so that every node can report the lapse.
 fn prune(input: &PlanInput, kind: AuthorityKind) -> Option<Step> {
-    if !input.leader || !input.prunes {
+    if !input.leader {
         return None;
     }
     let by_clock = input

@@ -2,7 +2,7 @@
 
 use chancery_identity::bundle::Bundle;
 use chancery_raft_store::Directory;
-use chancery_raft_store::command::{SWARMS_LEVEL, SyncUpstream};
+use chancery_raft_store::command::SyncUpstream;
 use chancery_raft_store::model::{AuthorityKind, AuthorityStatus, BundleAuthority};
 
 use crate::upstream::Upstream;
@@ -14,11 +14,10 @@ pub(super) fn sync_command(
     upstream: &dyn Upstream,
     bundle: &Bundle,
 ) -> Option<SyncUpstream> {
-    let level = directory.cluster().feature_level;
     let mut command = SyncUpstream {
-        authorities: records(bundle, level),
+        authorities: records(bundle),
         sequence: bundle.sequence,
-        keep_missing: upstream.is_ca() && level >= SyncUpstream::KEEPS_OTHERS_LEVEL,
+        keep_missing: upstream.is_ca(),
         key_changes: None,
     };
     if !command.keep_missing {
@@ -61,7 +60,7 @@ pub(super) fn sync_command(
 }
 
 /// The authorities in an upstream's bundle as records for this cluster's bundle.
-fn records(bundle: &Bundle, level: u32) -> Vec<BundleAuthority> {
+fn records(bundle: &Bundle) -> Vec<BundleAuthority> {
     let roots = bundle.x509_authorities.iter().map(|root| BundleAuthority {
         kind: AuthorityKind::X509.into(),
         id: root.authority_id(),
@@ -72,10 +71,7 @@ fn records(bundle: &Bundle, level: u32) -> Vec<BundleAuthority> {
         ..BundleAuthority::default()
     });
     let jwt = bundle.jwt_authorities.iter();
-    let wit = bundle
-        .wit_authorities
-        .iter()
-        .filter(|_| level >= SWARMS_LEVEL);
+    let wit = bundle.wit_authorities.iter();
     let keys = jwt.map(|key| (AuthorityKind::Jwt, key));
     let keys = keys.chain(wit.map(|key| (AuthorityKind::Wit, key)));
     let keys = keys.map(|(kind, key)| BundleAuthority {

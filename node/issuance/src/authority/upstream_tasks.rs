@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_cluster::ProposeError;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_hsm::{KeyRef, Signer};
@@ -16,7 +17,7 @@ use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
 use chancery_identity::pki::{ChainLimits, defect};
 use chancery_identity::x509_svid::{Profile, Purpose, VerifyError, read_validity, verify_chain};
-use chancery_raft_store::command::{Command, KeyChanges, SyncUpstream};
+use chancery_raft_store::command::{Command, SyncUpstream};
 use chancery_raft_store::model::Authority;
 use chancery_raft_store::model::AuthorityKind;
 use chancery_raft_store::{Directory, Refusal};
@@ -33,10 +34,8 @@ use crate::issue::{
 };
 use crate::upstream::{Minted, Upstream, UpstreamError};
 
-/// First pause after a failed task. Each further failure doubles it.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Longest pause.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Pauses after a failed task.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 /// After this many failures the upstream counts as unavailable from this node.
 const AWAY_AFTER: u32 = 4;
 /// How often the changes of the upstream's bundle are proposed before the whole bundle is.
@@ -269,7 +268,6 @@ impl UpstreamTasks {
         }
         task.failed = why.map(|why| {
             let count = task.failed.as_ref().map_or(0, |failed| failed.count) + 1;
-            let doubled = PAUSE.saturating_mul(1 << (count - 1).min(10));
             Failed {
                 epoch: match step {
                     Step::Begin { epoch, .. } => *epoch,
@@ -278,7 +276,7 @@ impl UpstreamTasks {
                 },
                 is_of_announcement: matches!(step, Step::Begin { .. }),
                 count,
-                again_at: Instant::now() + doubled.min(PAUSE_MAX),
+                again_at: Instant::now() + BACKOFF.doubled(count - 1),
                 why,
             }
         });
@@ -357,7 +355,7 @@ impl UpstreamTasks {
     }
 }
 
-/// Proposes only the keys that change, if every member supports that. Such a command is refused if
+/// Proposes only the keys that change. Such a command is refused if
 /// this cluster's bundle changes at the same time.
 async fn propose_sync(state: &StateHandle, whole: SyncUpstream) -> Result<(), UpstreamTaskError> {
     let propose = |command| async move {
@@ -365,13 +363,11 @@ async fn propose_sync(state: &StateHandle, whole: SyncUpstream) -> Result<(), Up
         let accepted = outcome.accepted();
         accepted.map(drop).map_err(UpstreamTaskError::Refused)
     };
-    if state.local().cluster().feature_level >= KeyChanges::FEATURE_LEVEL {
-        for _ in 0..CHANGES_TRIED_MAX {
-            let changes = state.local().upstream_changes(&whole);
-            match propose(changes).await {
-                Err(UpstreamTaskError::Refused(Refusal::Conflict)) => {}
-                proposed => return proposed,
-            }
+    for _ in 0..CHANGES_TRIED_MAX {
+        let changes = state.local().upstream_changes(&whole);
+        match propose(changes).await {
+            Err(UpstreamTaskError::Refused(Refusal::Conflict)) => {}
+            proposed => return proposed,
         }
     }
     propose(whole).await
@@ -497,9 +493,4 @@ pub(super) async fn judge(
             })
             .map_or(UpstreamTaskError::Chain(refused), UpstreamTaskError::Defect)
     })
-}
-
-/// Whether every member supports upstreams. Until then authorities are self-signed.
-pub(super) fn knows_upstreams(directory: &Directory) -> bool {
-    directory.cluster().feature_level >= SyncUpstream::FEATURE_LEVEL
 }

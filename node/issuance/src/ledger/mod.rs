@@ -29,7 +29,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -72,8 +72,6 @@ struct Inner {
     state: StateHandle,
     boot: u64,
     started: Instant,
-    /// Feature level of the cluster when it was last read.
-    level: AtomicU32,
     tracker: Mutex<Tracker>,
     issued: Issued,
     reports: Reports,
@@ -112,7 +110,6 @@ impl Ledger {
             state,
             boot,
             started: Instant::now(),
-            level: AtomicU32::new(0),
             tracker: Mutex::new(tracker),
             issued: Issued::default(),
             reports: Reports::default(),
@@ -149,8 +146,8 @@ impl Ledger {
         write: impl Future<Output = Result<(), Status>>,
     ) -> Result<(), Status> {
         let svids = tracked(own, &[]);
-        let holder = self.row_of(own.first().map_or("", |svid| svid.id.path()));
-        let (written, status) = tokio::join!(write, self.wait_until_recorded(holder, &svids));
+        let (written, status) =
+            tokio::join!(write, self.wait_until_recorded(Holder::AGENTS, &svids));
         // If `write` failed, the SVID is not returned, and nothing needs to be recorded.
         written?;
         self.ensure_recorded(status, &svids).await
@@ -162,13 +159,11 @@ impl Ledger {
     /// UNAVAILABLE: the agent must not receive them.
     pub(crate) async fn record_workloads(
         &self,
-        agent: &SpiffeId,
         certificates: &[&X509Svid],
         tokens: &[&SignedToken],
     ) -> Result<(), Status> {
         let svids = tracked(certificates, tokens);
-        let holder = self.row_of(agent.path());
-        let status = self.wait_until_recorded(holder, &svids).await;
+        let status = self.wait_until_recorded(Holder::AGENTS, &svids).await;
         self.ensure_recorded(status, &svids).await
     }
 
@@ -241,42 +236,14 @@ impl Ledger {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The cluster's feature level. It is read until it reaches the highest level that matters
-    /// here.
-    fn level(&self) -> u32 {
-        let known = self.inner.level.load(Ordering::Relaxed);
-        if known >= NoteHolders::AGENTS_ROW_LEVEL {
-            return known;
-        }
-        let level = self.inner.state.local().cluster().feature_level;
-        self.inner.level.store(level, Ordering::Relaxed);
-        level
-    }
-
-    /// Path in the row for an agent: its own, until every member supports the row for all agents.
-    fn row_of<'a>(&self, agent_path: &'a str) -> &'a str {
-        match self.level() >= NoteHolders::AGENTS_ROW_LEVEL {
-            true => Holder::AGENTS,
-            false => agent_path,
-        }
-    }
-
-    /// Waits briefly until the log has the holder of the SVIDs. `None` if the cluster's version
-    /// has no ledger yet.
-    async fn wait_until_recorded(
-        &self,
-        holder: &str,
-        svids: &[TrackedSvid<'_>],
-    ) -> Option<NoteStatus> {
+    /// Waits briefly until the log has the holder of the SVIDs.
+    async fn wait_until_recorded(&self, holder: &str, svids: &[TrackedSvid<'_>]) -> NoteStatus {
         if svids.is_empty() {
-            return Some(NoteStatus::Covered);
+            return NoteStatus::Covered;
         }
         let mut status = self.tracker().issue(holder, svids);
-        if self.level() < NoteHolders::FEATURE_LEVEL {
-            return None;
-        }
         if status != NoteStatus::Waiting {
-            return Some(status);
+            return status;
         }
         let mut writes = self.inner.writes.subscribe();
         // The write may have ended before the subscription.
@@ -298,20 +265,20 @@ impl Ledger {
             }
             status = self.tracker().status(holder, svids);
         }
-        Some(status)
+        status
     }
 
     /// Checks that SVIDs with this status may be returned. If the log does not have their holders
     /// yet, it records them on disk.
     async fn ensure_recorded(
         &self,
-        status: Option<NoteStatus>,
+        status: NoteStatus,
         svids: &[TrackedSvid<'_>],
     ) -> Result<(), Status> {
         match status {
-            None | Some(NoteStatus::Covered) => Ok(()),
-            Some(NoteStatus::Refused) => Err(authority_gone()),
-            Some(NoteStatus::Waiting) => self.record_on_disk(svids).await,
+            NoteStatus::Covered => Ok(()),
+            NoteStatus::Refused => Err(authority_gone()),
+            NoteStatus::Waiting => self.record_on_disk(svids).await,
         }
     }
 
@@ -355,20 +322,21 @@ impl Ledger {
                 self.tracker().sweep(at);
                 self.inner.issued.sweep(at);
             }
-            let (in_force, active) = self.active();
+            let active = self.active();
             if active != signing {
                 let gone = |kind, id: &str| !active.contains(&(kind, id.to_owned()));
                 self.tracker().recheck(gone);
                 signing = active;
             }
-            if in_force {
+            let is_founded = !self.inner.state.local().cluster().id.is_empty();
+            if is_founded {
                 self.flush(&signing).await;
             }
         }
     }
 
-    /// Whether the cluster has a ledger, and the active authorities.
-    fn active(&self) -> (bool, BTreeSet<(AuthorityKind, String)>) {
+    /// The active authorities.
+    fn active(&self) -> BTreeSet<(AuthorityKind, String)> {
         let directory = self.inner.state.local();
         let kinds = AuthorityKind::ALL;
         let active = kinds.into_iter().flat_map(|kind| {
@@ -376,8 +344,7 @@ impl Ledger {
             all.filter(|a| a.status() == AuthorityStatus::Active)
                 .map(move |a| (kind, a.id.clone()))
         });
-        let in_force = directory.cluster().feature_level >= NoteHolders::FEATURE_LEVEL;
-        (in_force, active.collect())
+        active.collect()
     }
 
     /// Writes what the log lacks, and wakes the SVIDs that wait for it.

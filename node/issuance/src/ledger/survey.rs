@@ -10,7 +10,6 @@ use std::time::Duration;
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_cluster::status::Members;
 use chancery_raft_store::Directory;
-use chancery_raft_store::command::NoteHolders;
 use chancery_raft_store::model::{Authority, AuthorityKind};
 use tokio::time::Instant;
 use tonic::Status;
@@ -82,12 +81,13 @@ impl Ledger {
     /// Asks every member about the authorities of a kind.
     pub async fn survey(&self, members: &Members, kind: AuthorityKind) -> Survey {
         let mut unheard = self.unheard(members).await;
-        let (authority_ids, asks) = {
+        let authority_ids = {
             let directory = self.inner.state.local();
             let authorities = directory.authorities(kind).into_iter();
-            let ids = authorities.map(|a| a.id.clone()).take(AUTHORITIES_MAX);
-            let level = directory.cluster().feature_level;
-            (ids.collect(), level >= NoteHolders::AGENTS_ROW_LEVEL)
+            authorities
+                .map(|a| a.id.clone())
+                .take(AUTHORITIES_MAX)
+                .collect()
         };
         let request = wire::HoldersRequest {
             target: None,
@@ -96,12 +96,10 @@ impl Ledger {
         };
         let began = Instant::now();
         let mut answers = BTreeMap::new();
-        if asks {
-            for (id, answer) in self.answers(members, &request).await {
-                match answer {
-                    Some(answer) => drop(answers.insert(id, answer)),
-                    None => drop(unheard.insert(id)),
-                }
+        for (id, answer) in self.answers(members, &request).await {
+            match answer {
+                Some(answer) => drop(answers.insert(id, answer)),
+                None => drop(unheard.insert(id)),
             }
         }
         Survey {
@@ -286,7 +284,7 @@ fn milliseconds(time: Duration) -> u64 {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use chancery_raft_store::Command;
-    use chancery_raft_store::command::{AttestAgent, AuthorityName, HolderNote};
+    use chancery_raft_store::command::{AttestAgent, AuthorityName, HolderNote, NoteHolders};
     use chancery_raft_store::model::Holder;
 
     use super::super::model::{START, World};

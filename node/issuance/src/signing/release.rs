@@ -132,9 +132,7 @@ impl Signing<'_> {
         let certificates: Vec<_> = signed.iter().filter_map(Signed::certificate).collect();
         let tokens: Vec<_> = signed.iter().filter_map(Signed::token).collect();
         match holder {
-            Holder::Workloads(agent) => {
-                ledger.record_workloads(agent, &certificates, &tokens).await
-            }
+            Holder::Workloads(_) => ledger.record_workloads(&certificates, &tokens).await,
             Holder::Minted(path) => ledger.record_minted(path, &certificates, &tokens).await,
             // The platform's row counts it as a holder, also after a restart. Locks and rekeys read the
             // lifetimes of all workloads from the row of the agents.

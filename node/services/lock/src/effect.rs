@@ -89,18 +89,13 @@ impl Planner<'_> {
                 continue;
             }
             effect.is_downstream = true;
-            let remedy = if downstream_keys::can_rotate(directory) {
-                ids.push(id);
-                "run the `rotate` command below".to_owned()
-            } else {
-                downstream_keys::remedy(directory, &id)
-            };
+            ids.push(id);
             effect
                 .remaining
                 .extend(downstream_keys::describe(directory, path).map(|keys| {
                 remaining(
                     format!(
-                        "The {keys}, which can sign for any SPIFFE ID. To revoke them, {remedy}."
+                        "The {keys}, which can sign for any SPIFFE ID. To revoke them, run the `rotate` command below."
                     ),
                     &[],
                 )

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use chancery_api::chancery::lock::v1 as api;
 use chancery_identity::id::SpiffeId;
 use chancery_inspect::disruption::PLATFORMS_PATH;
-use chancery_raft_store::command::STRICTER_RULES_LEVEL;
 use chancery_raft_store::model::{Department, Entry, LockKind, OriginKind};
 use chancery_raft_store::standing::IdRights;
 use tonic::Status;
@@ -52,7 +51,7 @@ impl Planner<'_> {
                 directory, self.sight, path,
             )));
         }
-        Ok(self.identities(&directory.authorized_entries(path), IDS_MAX))
+        Ok(self.identities(&directory.authorized_entries(path)))
     }
 
     /// Its entries are gone, but its lock still shows whether it was a department's server.
@@ -85,20 +84,18 @@ impl Planner<'_> {
             .filter(|path| is_platform(path) && self.sight.is_whole())
             .flat_map(|path| self.directory.entries_of_parent_after(path, 0).cloned())
             .collect();
-        // Older members refuse rekeys beside the lock of an ID.
-        let may_rekey = self.directory.cluster().feature_level >= STRICTER_RULES_LEVEL;
-        self.identities(&entries, if may_rekey { IDS_MAX } else { 0 })
+        self.identities(&entries)
     }
 
     /// Sorts the IDs of `entries` into those to rekey at once and the others.
-    fn identities(&self, entries: &[Arc<Entry>], rekeys_max: usize) -> Identities {
+    fn identities(&self, entries: &[Arc<Entry>]) -> Identities {
         let (mut found, mut left_out) = (Identities::default(), BTreeSet::new());
         for entry in entries {
             let Ok(id) = SpiffeId::new(self.trust_domain, &entry.spiffe_path) else {
                 continue;
             };
             if self.has_rights(&id) {
-                if found.privileged.len() < rekeys_max || found.privileged.contains(&id) {
+                if found.privileged.len() < IDS_MAX || found.privileged.contains(&id) {
                     found.privileged.insert(id);
                     continue;
                 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_inspect::HolderNames;
-use chancery_raft_store::command::{AuthorityName, Command, MarkCompromised, SHORT_FAULTS_LEVEL};
+use chancery_raft_store::command::{AuthorityName, Command, MarkCompromised};
 use chancery_raft_store::model::AuthorityStatus::{Old, Revoked};
 use chancery_raft_store::model::{Authority, AuthorityKind};
 use chancery_telemetry::rfc3339;
@@ -24,9 +24,6 @@ impl Pass<'_> {
     /// Precedes every other step, so that `authority_compromised` reports an interrupted rotation.
     pub(crate) async fn mark_compromised(&self) -> Result<(), Status> {
         let state = &self.service.state;
-        if state.local().cluster().feature_level < SHORT_FAULTS_LEVEL {
-            return Ok(());
-        }
         let mut named = BTreeSet::new();
         for replaced in self.request.replaced.iter().chain(&self.request.all_kinds) {
             let kind = kind_named(&replaced.kind)?;

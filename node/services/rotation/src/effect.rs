@@ -48,7 +48,7 @@ fn other_published_keys(directory: &Directory, request: &api::GetPlanRequest) ->
     let warning = |keys: &str, id: &str| {
         format!(
             "the {keys} stay trusted. If such a server is stolen, {}",
-            downstream_keys::remedy(directory, id)
+            downstream_keys::remedy(id)
         )
     };
     if paths.len() > DESCRIBED_MAX {

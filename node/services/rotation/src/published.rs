@@ -30,12 +30,6 @@ pub(crate) fn select(
             "-downstream needs -compromised, and takes at most {SERVERS_MAX} SPIFFE IDs"
         )));
     }
-    if !downstream_keys::can_rotate(directory) {
-        return Err(Status::failed_precondition(format!(
-            "-downstream needs feature level 24; upgrade all servers, or {}",
-            downstream_keys::remedy(directory, "")
-        )));
-    }
     let holders = downstream_keys::holders(directory, now);
     let is_isolated = |id: &&String| {
         id.strip_prefix(&directory.spiffe_id(""))

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use chancery_raft_store::Directory;
-use chancery_raft_store::command::ORIGINS_LEVEL;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Cluster};
 
 /// The ID for `rotate -resume` that selects the authorities up to this insertion sequence. The digits at
@@ -44,9 +43,6 @@ pub(super) fn cause(directory: &Directory, now: i64) -> Option<String> {
 
 /// The SPIFFE IDs of the downstream servers whose published keys are tainted, as `rotate -downstream` leaves them.
 fn stolen_servers(directory: &Directory) -> BTreeSet<String> {
-    if directory.cluster().feature_level < ORIGINS_LEVEL {
-        return BTreeSet::new();
-    }
     directory
         .federation()
         .authorities()

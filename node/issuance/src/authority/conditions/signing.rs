@@ -133,9 +133,7 @@ impl Watch<'_> {
         if self.issuer.lacks_token() {
             return Vec::new();
         }
-        let level = self.issuer.state().local().cluster().feature_level;
-        let is_supported = |kind: &AuthorityKind| level >= kind.feature_level();
-        let kinds = AuthorityKind::ALL.into_iter().filter(is_supported);
+        let kinds = AuthorityKind::ALL.into_iter();
         kinds.filter(|kind| self.issuer.issues(*kind)).collect()
     }
 

@@ -85,7 +85,6 @@ impl Node {
             leader: true,
             scope: AuthorityScope::PerNode,
             kinds: AuthorityKind::ALL.to_vec(),
-            prunes: true,
             now: self.now,
             time: chancery_raft_store::model::ClusterTime::steady(self.now * 1_000),
             usable: authorities.iter().map(|a| a.id.clone()).collect(),

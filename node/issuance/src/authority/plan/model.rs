@@ -139,7 +139,7 @@ impl Cluster {
                 feature_level: FEATURE_LEVEL,
                 authority_scope: match keys {
                     Keys::Moving => AuthorityScope::Shared.into(),
-                    // Like a cluster from before feature level 4.
+                    // Like a cluster whose scope was never recorded.
                     Keys::Shared | Keys::Own => 0,
                 },
                 ..Found::default()
@@ -315,7 +315,6 @@ impl Cluster {
             upstream: false,
             upstream_away: false,
             of_past_epoch: BTreeSet::new(),
-            prunes: true,
             now: self.now,
             time: chancery_raft_store::model::ClusterTime::steady(self.now * 1_000),
             up_for: self.now - node.up_since,

@@ -10,7 +10,6 @@ fn input(shared: bool) -> PlanInput {
         leader: true,
         token: shared,
         kinds: vec![AuthorityKind::X509, AuthorityKind::Jwt],
-        prunes: true,
         now: NOW,
         time: ClusterTime::steady(NOW * 1_000),
         up_for: 1_000,
@@ -422,9 +421,7 @@ fn plan_prunes_expired_authorities_except_last_root() {
     assert_eq!(pruned(&s), ["old", "removed", "revoked"]);
     s.leader = false;
     assert_eq!(pruned(&s), [""; 0], "not the leader");
-    (s.leader, s.prunes) = (true, false);
-    assert_eq!(pruned(&s), [""; 0], "a member would stop at it");
-    s.prunes = true;
+    s.leader = true;
     s.authorities.retain(|a| a.id != "a" && a.id != "later");
     assert_eq!(pruned(&s), [""; 0], "no root would be left");
     s.authorities

@@ -129,18 +129,10 @@ impl ChildReport {
 
     /// Whether the report changes which of the CA certificates are still in use.
     fn changes_cas(&self, directory: &Directory, now: i64) -> bool {
-        let (needed, retired) = (&self.x509_key_ids, self.retired_cas(directory));
+        let (needed, retired) = (&self.x509_key_ids, &self.retired_x509_key_ids);
         let mut cas = directory.downstream_cas();
         !needed.is_empty()
             && cas.any(|ca| ca.needs_release_change(&self.child, needed, retired, now))
-    }
-
-    /// The CAs that the cluster has retired, once every member can record them.
-    fn retired_cas(&self, directory: &Directory) -> &[String] {
-        match directory.cluster().feature_level >= NoteChild::RETIRED_CAS_LEVEL {
-            true => &self.retired_x509_key_ids,
-            false => &[],
-        }
     }
 
     /// The command that records the report.
@@ -156,7 +148,7 @@ impl ChildReport {
                 Vec::new()
             },
             retired_x509_key_ids: if cas {
-                self.retired_cas(directory).to_vec()
+                self.retired_x509_key_ids.clone()
             } else {
                 Vec::new()
             },
@@ -174,10 +166,7 @@ impl ChildReport {
             audit_checkpoints: checkpoints_to_keep(directory, &self.child),
             entry_id: entry.map(|entry| entry.id.to_string()).unwrap_or_default(),
             node_id,
-            newest_root: match directory.cluster().feature_level >= Child::NEWEST_ROOT_LEVEL {
-                true => newest_root(directory, &self.root_ids),
-                false => 0,
-            },
+            newest_root: newest_root(directory, &self.root_ids),
             ..self.child.clone()
         }
     }

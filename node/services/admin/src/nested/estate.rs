@@ -230,9 +230,7 @@ impl EstateStream {
         let (state, path) = (&self.service.state, self.counted.path());
         let (bundle, health, removal) = {
             let directory = state.local();
-            if self.write_from > Instant::now()
-                || directory.cluster().feature_level < Department::FEATURE_LEVEL
-            {
+            if self.write_from > Instant::now() {
                 return;
             }
             let is_active = directory

@@ -29,7 +29,7 @@ use chancery_common_services::status::refused;
 use chancery_conditions::catalogue::authorities::DOWNSTREAM_NOT_RECORDED;
 use chancery_grpc_service::grpc_service;
 use chancery_issuance::authority::Issuer;
-use chancery_raft_store::command::{Actor, Command, Outcome, SyncUpstream};
+use chancery_raft_store::command::{Actor, Command, Outcome};
 use chancery_raft_store::{Directory, Refusal};
 use chancery_spire_services::bundle::own::OwnBundle;
 use chancery_spire_services::bundle::own::OwnBundleCache;
@@ -207,10 +207,9 @@ impl Attachment {
         let own_ms = state.consensus().clock().now_unix_ms();
         let node_id = state.consensus().me();
         let read = |directory: &Directory| {
-            let is_supported = directory.cluster().feature_level >= SyncUpstream::FEATURE_LEVEL;
             // The cluster clock, as it will be when the command is applied.
             let now = own_ms.max(directory.cluster().clock_ms).div_euclid(1000);
-            is_supported && self.report.must_be_recorded(directory, node_id, now)
+            self.report.must_be_recorded(directory, node_id, now)
         };
         self.authorization.read(read).await.map_err(|_| {
             Status::unavailable("the caller's authorization has changed; attach again")

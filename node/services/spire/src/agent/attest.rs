@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use aws_lc_rs::digest::{SHA256, digest};
 use chancery_admission::authz::CallDeadline;
 use chancery_admission::pacing::Class;
 use chancery_api::spire::api::server::agent::v1 as api;
@@ -28,7 +27,7 @@ use chancery_identity::csr::Csr;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::signing::Holder;
 use chancery_raft_store::apply::{hidden_token, is_hidden_token};
-use chancery_raft_store::command::{AttestAgent, Command, ORIGINS_LEVEL, Outcome, ReturnProof};
+use chancery_raft_store::command::{AttestAgent, Command, Outcome, ReturnProof};
 use chancery_raft_store::model::{AuthorityKind, LockKind, OriginKind};
 use chancery_raft_store::{Actor, Refusal};
 use futures::StreamExt as _;
@@ -278,15 +277,12 @@ async fn sign(
     let queue = service.queues.of(AuthorityKind::X509);
     let svid = signing.agent(&attestation.id, csr.public_key(), Some(&params.attestor));
     let svid = queue.run(Class::Attestation, call.deadline, svid).await??;
-    let level = service.state.local().cluster().feature_level;
-    let may_repeat = attestation.token.is_some() && level >= AttestAgent::WITH_KEY_LEVEL;
-    // Verifying the CSR costs more than signing the SVID, and only a repeat needs it.
-    let is_key_unproven = may_repeat && level >= AttestAgent::UNPROVEN_KEY_LEVEL;
+    // Verifying the CSR costs more than signing the SVID, and only the repeat of a join token needs it.
+    let is_key_unproven = attestation.token.is_some();
     let command = AttestAgent {
-        key_sha256: match (may_repeat, is_key_unproven) {
-            (false, _) => Vec::new(),
-            (true, true) => key_sha256(&csr),
-            (true, false) => proven_key(&csr).unwrap_or_default(),
+        key_sha256: match is_key_unproven {
+            true => returns::key_of(&csr),
+            false => Vec::new(),
         },
         is_key_unproven,
         path: attestation.id.path().to_owned(),
@@ -301,12 +297,9 @@ async fn sign(
         holder: None,
         return_key: match attestation.can_reattest {
             true => Vec::new(),
-            false => returns::key_of(&service.state, &csr),
+            false => returns::key_of(&csr),
         },
-        origin: attestation
-            .origin
-            .filter(|_| level >= ORIGINS_LEVEL)
-            .map(Box::new),
+        origin: attestation.origin.map(Box::new),
     };
     let write = Box::pin(async {
         let outcome = match is_first_use_only {
@@ -500,8 +493,7 @@ fn verify_used_token(
     let state = &service.state;
     let agent = state.local().agent(token.agent_id().path()).cloned()?;
     let key_sha256 = proven_key(&Csr::parse(csr).ok()?).filter(|key| agent.is_first_key(key))?;
-    let level = state.local().cluster().feature_level;
-    if agent.allows_repeat(&key_sha256, state.earlier_clock(), level) {
+    if agent.allows_repeat(&key_sha256, state.earlier_clock()) {
         return Some(VerifiedToken::Attests(token.attestation()));
     }
     let proof = ReturnProof {
@@ -518,13 +510,7 @@ fn verify_used_token(
 /// agent's SVID shows its public key and its used token to others.
 fn proven_key(csr: &Csr) -> Option<Vec<u8>> {
     csr.verify_signature().ok()?;
-    Some(key_sha256(csr))
-}
-
-fn key_sha256(csr: &Csr) -> Vec<u8> {
-    digest(&SHA256, csr.public_key().spki_der())
-        .as_ref()
-        .to_vec()
+    Some(returns::key_of(csr))
 }
 
 /// Rejects banned agents before an SVID is signed. A ban may have been lifted on another node, so

@@ -12,9 +12,7 @@ use chancery_common_services::{status, wire};
 use chancery_identity::csr::Csr;
 use chancery_identity::id::SpiffeId;
 use chancery_issuance::signing::Holder;
-use chancery_raft_store::command::{
-    Actor, Command, RenewAgent, ReturnAgent, ReturnProof, STRICTER_RULES_LEVEL,
-};
+use chancery_raft_store::command::{Actor, Command, RenewAgent, ReturnAgent, ReturnProof};
 use chancery_raft_store::model::{Agent, AuthorityKind};
 use tonic::Status;
 
@@ -87,7 +85,7 @@ pub(super) async fn sign(
         serial: signing.describe(&svid).serial,
         expires_at: svid.expires_at(),
         holder: None,
-        return_key: returns::key_of(&service.state, &csr),
+        return_key: returns::key_of(&csr),
         caller_serial: String::new(),
     };
     let (by, command) = match credential {
@@ -96,9 +94,7 @@ pub(super) async fn sign(
             Command::ReturnAgent(ReturnAgent { renewal, proof }),
         ),
         Credential::Svid(serial) => {
-            if service.state.local().cluster().feature_level >= STRICTER_RULES_LEVEL {
-                renewal.caller_serial = serial;
-            }
+            renewal.caller_serial = serial;
             // The SVID's own event names the agent, so the command need not.
             (Actor::automatic(), Command::RenewAgent(renewal))
         }

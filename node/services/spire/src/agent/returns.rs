@@ -9,7 +9,6 @@ use chancery_attest::Challenger;
 use chancery_attest::signed_here::signed_here;
 use chancery_base::environment::random;
 use chancery_client::attest::last_svid;
-use chancery_cluster::state_handle::StateHandle;
 use chancery_common_services::status;
 use chancery_identity::csr::Csr;
 use chancery_identity::id::SpiffeId;
@@ -17,7 +16,7 @@ use chancery_identity::key::{PublicKey, SignatureAlgorithm};
 use chancery_identity::pem;
 use chancery_identity::x509_svid::{Purpose, read_svid, verify_chain};
 use chancery_issuance::issue::BACKDATE_SECONDS;
-use chancery_raft_store::command::{RETURNS_LEVEL, ReturnProof};
+use chancery_raft_store::command::ReturnProof;
 use chancery_raft_store::model::{AuthorityKind, AuthorityStatus};
 use chancery_raft_store::{Actor, Refusal};
 use tonic::Status;
@@ -109,12 +108,9 @@ fn check(service: &AgentService, id: &SpiffeId, proof: &ReturnProof) -> Result<(
         .map_err(|refusal| status::refused(refusal, "agent"))
 }
 
-/// What the agent's record keeps of the key of a new SVID; empty until every member supports it.
-pub(super) fn key_of(state: &StateHandle, csr: &Csr) -> Vec<u8> {
-    match state.local().cluster().feature_level >= RETURNS_LEVEL {
-        true => sha256(csr.public_key()),
-        false => Vec::new(),
-    }
+/// What the agent's record keeps of the key of a new SVID.
+pub(super) fn key_of(csr: &Csr) -> Vec<u8> {
+    sha256(csr.public_key())
 }
 
 fn sha256(key: &PublicKey) -> Vec<u8> {
