@@ -73,7 +73,8 @@ impl Reports {
     pub async fn run(self) {
         tokio::join!(
             self.sample(),
-            crate::host_conditions::watch(&self.state, &self)
+            crate::host_conditions::watch(&self.state, &self),
+            crate::host_conditions::too_old::watch(&self.state)
         );
     }
 
@@ -102,7 +103,7 @@ impl Reports {
     /// A member's part of a debug bundle.
     ///
     /// # Errors
-    /// It does not answer, or is too old.
+    /// It does not answer.
     pub async fn diagnostics(&self, node: u64) -> Result<Diagnostics, Status> {
         if node == 0 {
             return Err(Status::invalid_argument("node_id is required"));
@@ -120,9 +121,9 @@ impl Reports {
                     status.message()
                 ))
             })?;
-        report.diagnostics.ok_or_else(|| {
-            Status::failed_precondition(format!("the version of node {node} is too old"))
-        })
+        report
+            .diagnostics
+            .ok_or_else(|| Status::internal(format!("node {node} sent no diagnostics")))
     }
 
     async fn of_member(

@@ -504,6 +504,22 @@ groups:
           summary: "A downstream cluster is not attached: it is down, cut off or locked out."
           description: "Run `chancery cluster status` in that cluster. If it is gone for good, delete its entries, which `chancery entry show -downstream` lists, and run `chancery cluster retire-child CLUSTER_ID`."
           runbook_url: docs/runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream
+      - alert: ChanceryDownstreamTooOld
+        expr: max by (job) (chancery_condition{name="downstream_too_old"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A downstream cluster is more than one release older than this server. It is still served, but it may not enforce all limits and locks."
+          description: "Upgrade the servers of that cluster. `chancery cluster children` shows its version."
+          runbook_url: docs/reference/releases.md#what-stays-compatible
+      - alert: ChanceryParentTooOld
+        expr: max by (job) (chancery_condition{name="parent_too_old"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The parent cluster is more than one release older than this server. Some features may not work."
+          description: "Upgrade the servers of the parent cluster."
+          runbook_url: docs/reference/releases.md#what-stays-compatible
       - alert: ChanceryDownstreamNotRecorded
         expr: max by (job) (chancery_condition{name="downstream_not_recorded"}) == 1
         for: 5m
@@ -680,14 +696,6 @@ groups:
           summary: "This cluster does not receive its department's limits and the estate's bundles from its parent, so it would miss a suspension."
           description: "Check that the parent has a quorum and can be reached, and that the department still exists there."
           runbook_url: docs/reference/departments.md#if-the-parent-cannot-be-reached
-      - alert: ChanceryLocksNotEnforced
-        expr: max by (job) (chancery_condition{name="locks_not_enforced"}) == 1
-        for: 2m
-        labels: {severity: critical}
-        annotations:
-          summary: "The parent has locked or rekeyed something, but this cluster cannot enforce that yet."
-          description: "Upgrade all servers of this cluster. It enforces locks ten minutes later."
-          runbook_url: docs/reference/locks.md#nested-clusters
       - alert: ChancerySignInProviderFailing
         expr: max by (job) (chancery_condition{name="sign_in_provider_failing"}) == 1
         for: 5m
@@ -800,6 +808,14 @@ groups:
           summary: "In the last ten minutes, a new host was refused because it used the invitation, enrolment, key or Kubernetes node name of a locked or banned host."
           description: "If the new host is yours, give it a new invitation, enrolment, key or Kubernetes node name. Otherwise the stolen host is trying to join again, so keep the lock or ban."
           runbook_url: docs/reference/node-attestation.md#origins
+      - alert: ChanceryAgentsTooOld
+        expr: max by (job) (chancery_condition{name="agents_too_old"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Hosts run a `chancery-agent` that is more than one release older than the server. They still get SVIDs, but some features may not work."
+          description: "Upgrade `chancery-agent` on these hosts. `chancery host list -outdated` lists all hosts with an older version."
+          runbook_url: docs/reference/releases.md#what-stays-compatible
       - alert: ChanceryHostsVanished
         expr: max by (job) (chancery_condition{name="hosts_vanished"}) == 1
         for: 5m
@@ -1191,7 +1207,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The agent has `watch_revocations`, but receives no revocations from the cluster."
-          description: "Check that the agent reaches a server with a quorum. If the server has no swarms, upgrade it or unset `watch_revocations`."
+          description: "Check that the agent reaches a server with a quorum. If it is SPIRE's server, which sends no revocations, unset `watch_revocations`."
           runbook_url: docs/reference/agent-integrations.md#revocations
       - alert: ChanceryAgentRevocationsDropped
         expr: chancery_agent_condition{name="revocations_dropped"} == 1

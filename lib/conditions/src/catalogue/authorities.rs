@@ -125,6 +125,14 @@ kinds! {
         meaning: "A downstream cluster is not attached: it is down, cut off or locked out.",
         remedy: "Run `chancery cluster status` in that cluster. If it is gone for good, delete its entries, which `chancery entry show -downstream` lists, and run `chancery cluster retire-child CLUSTER_ID`.",
         runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
+    DOWNSTREAM_TOO_OLD: "downstream_too_old", Warning,
+        meaning: "A downstream cluster is more than one release older than this server. It is still served, but it may not enforce all limits and locks.",
+        remedy: "Upgrade the servers of that cluster. `chancery cluster children` shows its version.",
+        runbook: "reference/releases.md#what-stays-compatible";
+    PARENT_TOO_OLD: "parent_too_old", Warning,
+        meaning: "The parent cluster is more than one release older than this server. Some features may not work.",
+        remedy: "Upgrade the servers of the parent cluster.",
+        runbook: "reference/releases.md#what-stays-compatible";
     DOWNSTREAM_NOT_RECORDED: "downstream_not_recorded", Warning,
         meaning: "The report of a downstream cluster was refused, so `chancery cluster children` is incomplete.",
         remedy: "Retire downstream clusters that are gone, with `chancery cluster retire-child CLUSTER_ID`.",

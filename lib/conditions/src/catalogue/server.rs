@@ -21,6 +21,10 @@ kinds! {
         remedy: "If the new host is yours, give it a new invitation, enrolment, key or Kubernetes node name. Otherwise the stolen host is trying to join again, so keep the lock or ban.",
         runbook: "reference/node-attestation.md#origins";
 
+    AGENTS_TOO_OLD: "agents_too_old", Warning,
+        meaning: "Hosts run a `chancery-agent` that is more than one release older than the server. They still get SVIDs, but some features may not work.",
+        remedy: "Upgrade `chancery-agent` on these hosts. `chancery host list -outdated` lists all hosts with an older version.",
+        runbook: "reference/releases.md#what-stays-compatible";
     HOSTS_VANISHED: "hosts_vanished", Warning,
         meaning: "Most hosts that were online have lost contact within two minutes, without shutting down.",
         remedy: "Check the network to the agent port, and the agent's log on one of the hosts. `chancery host list -offline` lists them.",

@@ -1,8 +1,10 @@
-//! The conditions `hosts_refused` and `hosts_vanished`.
+//! The conditions `hosts_refused`, `hosts_vanished` and `agents_too_old`.
 //!
-//! A host may call any node, so each node asks all members for their contacts before it reports one.
+//! A host may call any node, so each node asks all members for their contacts before it reports one
+//! as refused or vanished.
 
 mod refused;
+pub(crate) mod too_old;
 mod vanished;
 
 use std::collections::BTreeMap;

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_conditions::catalogue::authorities::{
@@ -22,7 +23,7 @@ use tokio::time::Instant;
 use super::change;
 use super::driver::jwt_key_id;
 use super::plan::slot;
-use super::upstream_tasks::{UpstreamTaskError, UpstreamTasks, knows_upstreams};
+use super::upstream_tasks::{UpstreamTaskError, UpstreamTasks};
 use crate::ledger::Ledger;
 use crate::upstream::{KeysInUse, UpstreamError};
 
@@ -52,7 +53,7 @@ pub async fn keep_upstream_bundle(
     ledger: Ledger,
     members: Members,
 ) {
-    let mut pause = PAUSE;
+    let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
     let mut logged = String::new();
     loop {
         if !speaks(&state) {
@@ -81,18 +82,18 @@ pub async fn keep_upstream_bundle(
             logged = why;
         }
         if began.elapsed() > PAUSE_MAX {
-            (pause, logged) = (PAUSE, String::new());
+            backoff.reset();
+            logged.clear();
         }
-        tokio::time::sleep(pause).await;
-        pause = pause.saturating_mul(2).min(PAUSE_MAX);
+        tokio::time::sleep(backoff.next(1.0)).await;
     }
 }
 
-/// Whether this node leads with a quorum, and every member supports upstreams.
+/// Whether this node leads a founded cluster with a quorum.
 fn speaks(state: &StateHandle) -> bool {
     state.consensus().is_leader()
         && state.age().is_some_and(|age| age < LEADS_WITHIN)
-        && knows_upstreams(&state.local())
+        && !state.local().cluster().id.is_empty()
 }
 
 struct BundleFollower<'a> {
@@ -223,7 +224,7 @@ impl BundleFollower<'_> {
                     tracing::debug!(%error, key_id = key.kid(), "a {} key is not published upstream yet", kind.title());
                     match error {
                         UpstreamError::Unreachable(_) => return,
-                        UpstreamError::Refused(why) if why.contains("was revoked") => {
+                        UpstreamError::KeyRevoked => {
                             let cause = format!("the parent has revoked the key {}", key.kid());
                             KEY_REVOKED_UPSTREAM.note_for(
                                 PUBLISHED_EVERY * 3,

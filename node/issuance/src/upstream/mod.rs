@@ -156,6 +156,9 @@ pub enum UpstreamError {
     /// The upstream refused the call.
     #[error("the upstream CA refused: {0}")]
     Refused(String),
+    /// The parent has revoked the key that was to be published.
+    #[error("the parent has revoked this key; create a new one")]
+    KeyRevoked,
     /// A file, key or credential of this node cannot be used.
     #[error("{0}")]
     Unusable(String),

@@ -69,7 +69,8 @@ impl BundleService {
                 message,
                 "the bundle has another key with this key ID",
             )),
-            // Downstream clusters recognize the words "was revoked".
+            // Downstream clusters recognize a revoked key by this code, so no other refusal may use it.
+            // Those of 0.5.0 read the words "was revoked", which must stay until 0.7.0.
             Err(Refusal::AlreadyTainted) => Err(trust_domain_error::error_because(
                 Code::FailedPrecondition,
                 own,

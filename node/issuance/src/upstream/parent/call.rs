@@ -10,7 +10,7 @@ use chancery_api::spire::api::server::svid::v1::NewDownstreamX509caRequest;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_api::spire::api::types;
 use chancery_client::attest::{get_bundle, own_bundle};
-use chancery_client::servers::is_from_server;
+use chancery_client::servers::{is_from_server, is_of_department};
 use chancery_client::tls::is_stranger;
 use chancery_identity::bundle::JwtAuthority;
 use tonic::metadata::MetadataValue;
@@ -89,7 +89,7 @@ pub(super) async fn publish_jwt_key(
         let published = published.await;
         published
             .map(drop)
-            .map_err(|status| refused(parent, &status))
+            .map_err(|status| not_published(parent, &status))
     })
     .await
 }
@@ -122,7 +122,9 @@ pub(super) async fn publish_wit_key(
                 }
             }
         });
-        published.await.map_err(|status| refused(parent, &status))
+        published
+            .await
+            .map_err(|status| not_published(parent, &status))
     })
     .await
 }
@@ -152,6 +154,15 @@ async fn within<T>(
 ) -> Result<T, UpstreamError> {
     let late = |_| UpstreamError::Unreachable(format!("no answer within {limit:?}"));
     tokio::time::timeout(limit, answer).await.map_err(late)?
+}
+
+/// The error of a call that publishes a key. A parent answers `FailedPrecondition` only for a revoked
+/// key and for a suspended department.
+pub(super) fn not_published(parent: &Parent, status: &Status) -> UpstreamError {
+    match status.code() {
+        Code::FailedPrecondition if !is_of_department(status) => UpstreamError::KeyRevoked,
+        _ => refused(parent, status),
+    }
 }
 
 /// The error of a failed call that requires a downstream entry.

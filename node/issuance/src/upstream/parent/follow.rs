@@ -8,9 +8,11 @@ use chancery_api::chancery::nested::v1::{AttachRequest, AttachResponse};
 use chancery_api::spire::api::types;
 use chancery_base::backoff::Backoff;
 use chancery_base::environment;
+use chancery_base::release::{Release, VERSION_METADATA};
 use chancery_client::attest::{get_bundle, own_bundle};
 use chancery_client::bundle_change::ReceivedBundles;
 use chancery_client::servers::{Address, Servers, is_from_server};
+use chancery_conditions::catalogue::authorities::PARENT_TOO_OLD;
 use chancery_identity::bundle::Bundle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -89,6 +91,8 @@ struct Attached {
     requests: mpsc::Sender<AttachRequest>,
     answers: Streaming<AttachResponse>,
     first: AttachResponse,
+    /// The server's version; empty if it names none.
+    version: String,
 }
 
 impl Follower<'_> {
@@ -150,7 +154,10 @@ impl Follower<'_> {
             requests,
             mut answers,
             first,
+            version,
         } = attached;
+        let condition = PARENT_TOO_OLD.scoped("");
+        condition.set(too_old(&version, &self.parent.version));
         let mut answer = Some(first);
         let mut report_at = Instant::now() + REPORT_INTERVAL;
         let mut checks =
@@ -262,18 +269,33 @@ impl Follower<'_> {
     }
 }
 
+/// The cause of `parent_too_old`, if it applies to a parent with this version.
+fn too_old(version: &str, own: &str) -> Option<String> {
+    let release = Release::parse(version)?;
+    release.is_too_old_for(Release::parse(own)?).then(|| {
+        format!("the parent cluster runs Chancery {release}, which is more than one release older than this server ({own})")
+    })
+}
+
 async fn open(channel: Channel, report: AttachRequest) -> Result<Attached, Status> {
     let (requests, outgoing) = mpsc::channel(1);
     let gone = || Status::unavailable("the stream ended at once");
     requests.send(report).await.map_err(|_| gone())?;
     let mut client = NestedClient::new(channel).max_decoding_message_size(BUNDLE_BYTES_MAX);
     let answers = client.attach(ReceiverStream::new(outgoing)).await?;
+    let version = answers
+        .metadata()
+        .get(VERSION_METADATA)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
+        .to_owned();
     let mut answers = answers.into_inner();
     let first = answers.message().await?.ok_or_else(gone)?;
     Ok(Attached {
         requests,
         answers,
         first,
+        version,
     })
 }
 
@@ -318,6 +340,13 @@ mod tests {
         Bundle {
             sequence,
             ..Bundle::new(TrustDomain::parse("example.org").expect("a name"))
+        }
+    }
+
+    #[test]
+    fn too_old_previous_release_or_unknown_version_is_none() {
+        for version in ["0.7.0", "0.8.1", "0.9.0", ""] {
+            assert_eq!(too_old(version, "0.8.0"), None, "{version}");
         }
     }
 

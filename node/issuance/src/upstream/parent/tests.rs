@@ -9,10 +9,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use chancery_client::credentials;
+use chancery_cluster::state_handle::of_department;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
+use tonic::Code;
 
 use super::*;
 use crate::upstream::{ParentIdentity, Proof};
@@ -60,7 +62,7 @@ fn parent_at(address: &str, dir: &Path, proxy: Proxy) -> Parent {
         audit_checkpoints: Vec::new(),
     });
     let domain = TrustDomain::parse("example.org").unwrap();
-    let version = "1.0".into();
+    let version = "0.8.0".into();
     let dir = dir.join("kept");
     Parent::with_proxy(settings, domain, version, dir, local_cluster, proxy).unwrap()
 }
@@ -227,13 +229,75 @@ async fn follow_pushes_each_bundle_once() {
         let told = server.world().attached[0].clone();
         assert_eq!(
             (told.cluster_id, told.name, told.version),
-            ("c1".into(), "child".into(), "1.0".into())
+            ("c1".into(), "child".into(), "0.8.0".into())
         );
     };
     tokio::select! {
         end = parent.follow(ids, sender) => panic!("{end}"),
         () = test => {}
     }
+}
+
+#[tokio::test]
+async fn follow_old_parent_is_a_condition_until_it_is_upgraded() {
+    let server = Server::start().await;
+    server.world().version = "0.6.2".into();
+    let dir = files(&server, "a");
+    let parent = parent(&server, dir.path());
+    let (_vouched, ids) = watch::channel(KeysInUse::default());
+    let (sender, mut bundles) = mpsc::channel(1);
+    let cause = || {
+        let mut conditions = chancery_conditions::current().into_iter();
+        conditions
+            .find(|found| found.kind.name == "parent_too_old")
+            .map(|found| found.cause)
+    };
+    let test = async {
+        assert!(next(&mut bundles).await.is_empty());
+        let said = cause().unwrap();
+        assert!(
+            said.contains("Chancery 0.6,") && said.contains("0.8.0"),
+            "{said}"
+        );
+        server.world().version = "0.7.0".into();
+        server.cut();
+        until("it does not attach again", || {
+            server.world().attached.len() > 1
+        })
+        .await;
+        server.publish("k1");
+        assert_eq!(next(&mut bundles).await, ["k1"]);
+        assert_eq!(cause(), None);
+    };
+    tokio::select! {
+        end = parent.follow(ids, sender) => panic!("{end}"),
+        () = test => {}
+    }
+}
+
+#[tokio::test]
+async fn publish_jwt_key_failed_precondition_means_revoked() {
+    let server = Server::start().await;
+    let dir = files(&server, "a");
+    let parent = parent(&server, dir.path());
+    mint(&parent).await.unwrap();
+    let key = rcgen::PublicKeyData::subject_public_key_info(&rcgen::KeyPair::generate().unwrap());
+    let key = JwtAuthority::new(&key, "mine".into(), 0, false).unwrap();
+    for (code, is_revoked) in [
+        (Code::FailedPrecondition, true),
+        (Code::AlreadyExists, false),
+    ] {
+        server.world().refuses_keys = Some(code);
+        let error = parent.publish_jwt_key(&key).await.unwrap_err();
+        assert_eq!(
+            matches!(error, UpstreamError::KeyRevoked),
+            is_revoked,
+            "{error}"
+        );
+    }
+    let suspended = of_department(tonic::Status::failed_precondition("suspended"));
+    let error = call::not_published(&parent, &suspended);
+    assert!(matches!(error, UpstreamError::Refused(_)), "{error}");
 }
 
 #[tokio::test]

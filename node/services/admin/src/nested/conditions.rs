@@ -6,8 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use chancery_base::release::Release;
+use chancery_cluster::formation::VERSION;
 use chancery_cluster::state_handle::StateHandle;
-use chancery_conditions::catalogue::authorities::{DOWNSTREAM_DETACHED, DOWNSTREAM_KEY_LIMIT_NEAR};
+use chancery_conditions::catalogue::authorities::{
+    DOWNSTREAM_DETACHED, DOWNSTREAM_KEY_LIMIT_NEAR, DOWNSTREAM_TOO_OLD,
+};
 use chancery_department::health;
 use chancery_department::roots::lacks_root;
 use chancery_raft_store::model::{BundleBounds, Child, ChildHealth};
@@ -56,6 +60,10 @@ pub(super) async fn report(state: StateHandle, clusters: ChildClusters) {
                     .map(|child| (child.cluster_id.clone(), cause(child, &directory))),
             );
             DOWNSTREAM_KEY_LIMIT_NEAR.replace(near_key_limit(&directory, now));
+            DOWNSTREAM_TOO_OLD.replace(directory.children().filter_map(|child| {
+                let cause = too_old(child).filter(|_| clusters.is_attached(child))?;
+                Some((child.cluster_id.clone(), cause))
+            }));
             detached
                 .iter()
                 .find_map(|child| unknown_health(child, &directory, now))
@@ -96,11 +104,26 @@ fn expected<'a>(mut children: Vec<&'a Child>, directory: &Directory) -> Vec<&'a 
     children
 }
 
-fn cause(child: &Child, directory: &Directory) -> String {
-    let name = match &*child.name {
-        "" => &*child.cluster_id,
+fn name(child: &Child) -> &str {
+    match &*child.name {
+        "" => &child.cluster_id,
         name => name,
-    };
+    }
+}
+
+/// The cause of `downstream_too_old`, if it applies to this cluster's version.
+fn too_old(child: &Child) -> Option<String> {
+    let release = Release::parse(&child.version)?;
+    release.is_too_old_for(Release::CURRENT).then(|| {
+        format!(
+            "downstream cluster {} runs Chancery {release}, which is more than one release older than this server ({VERSION})",
+            name(child)
+        )
+    })
+}
+
+fn cause(child: &Child, directory: &Directory) -> String {
+    let name = name(child);
     let root = match lacks_root(directory, child) {
         true => "; it has not confirmed the current root, so it may be locked out",
         false => "",
@@ -194,10 +217,29 @@ mod tests {
     }
 
     #[test]
+    fn too_old_names_the_cluster_and_both_versions() {
+        let of = |version: &str| {
+            too_old(&Child {
+                name: "payments".into(),
+                version: version.into(),
+                ..Child::default()
+            })
+        };
+        let cause = of("0.3.0").unwrap();
+        assert!(
+            cause.contains("payments runs Chancery 0.3,") && cause.contains(VERSION),
+            "{cause}"
+        );
+        for version in [VERSION, "99.0.0", "unknown", ""] {
+            assert_eq!(of(version), None, "{version}");
+        }
+    }
+
+    #[test]
     fn near_key_limit_nine_tenths_names_the_publisher() {
         let mut directory = Directory::default();
-        // Feature level 0 allows 16 keys for one SPIFFE ID.
-        for sequence in 1..=15_u64 {
+        // One SPIFFE ID may have 256 keys.
+        for sequence in 1..=231_u64 {
             assert_eq!(near_key_limit(&directory, 0), []);
             let key = BundleAuthority {
                 kind: AuthorityKind::Jwt.into(),
@@ -214,7 +256,7 @@ mod tests {
             panic!("not one condition");
         };
         assert!(
-            subject == "/a" && cause.contains("15 of at most 16"),
+            subject == "/a" && cause.contains("231 of at most 256"),
             "{cause}"
         );
     }
@@ -222,11 +264,11 @@ mod tests {
     #[test]
     fn near_key_limit_large_keys_reports_how_many_fit() {
         let mut directory = Directory::default();
-        // Feature level 0 allows 512 KiB.
+        // All downstream servers together may use 768 KiB.
         for sequence in 0..9_u64 {
             let key = BundleAuthority {
                 kind: AuthorityKind::Jwt.into(),
-                der: vec![0; 52_428],
+                der: vec![0; 78_643],
                 publisher: "/a".into(),
                 expires_at: 1_000,
                 ..BundleAuthority::default()

@@ -14,6 +14,7 @@ use chancery_api::spire::api::server::entry::v1 as entry;
 use chancery_api::spire::api::server::svid::v1 as svid;
 use chancery_api::spire::api::types;
 use chancery_base::environment;
+use chancery_base::release::VERSION_METADATA;
 use chancery_identity::csr::Csr;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -45,6 +46,10 @@ pub(super) struct World {
     pub(super) has_entry: bool,
     /// Whether it supports `Attach`.
     pub(super) tells: bool,
+    /// The version that it reports.
+    pub(super) version: String,
+    /// The code with which it refuses to publish a key.
+    pub(super) refuses_keys: Option<Code>,
     /// Lifetime of SVIDs in seconds.
     pub(super) life: i64,
     pub(super) jwt_keys: Vec<types::JwtKey>,
@@ -76,6 +81,8 @@ impl Server {
             tokens: BTreeSet::from(["a".into()]),
             has_entry: true,
             tells: true,
+            version: String::new(),
+            refuses_keys: None,
             life: 3_600,
             jwt_keys: Vec::new(),
             calls: BTreeMap::new(),
@@ -227,6 +234,9 @@ impl World {
                 Ok(answer.encode_to_vec())
             }
             "PublishJWTAuthority" => {
+                if let Some(code) = self.refuses_keys {
+                    return Err((code, "refused".into()));
+                }
                 let request: bundle::PublishJwtAuthorityRequest = read(message);
                 self.jwt_keys.extend(request.jwt_authority);
                 Ok(bundle::PublishJwtAuthorityResponse::default().encode_to_vec())
@@ -310,7 +320,10 @@ async fn serve(
     let (mut body, mut read) = (request.into_body(), BytesMut::new());
     let first = next(&mut body, &mut read).await.unwrap_or_default();
     if method == "Attach" && world.lock().unwrap().tells {
-        return respond(attach(first, body, read, world, changes));
+        let version = HeaderValue::from_str(&world.lock().unwrap().version).unwrap();
+        let mut response = respond(attach(first, body, read, world, changes));
+        response.headers_mut().insert(VERSION_METADATA, version);
+        return response;
     }
     let answer = world.lock().unwrap().answer(&method, &first);
     let frames = match answer {
