@@ -6,9 +6,8 @@ from cluster import CHART, DIR, Json, apply, failure, get, kubectl, run, until
 from release import Release, examples, release
 from rendering import AGENTS_ONLY, DEPARTMENT, settings
 
-# The commit of chart 0.2.0.
-RELEASED = "92c192f2fa6df5c6d9c3d07a4ac0601158fdf695"
-LATER_RELEASES = ["e250364d", "18540684"]
+# The commits of the released charts, from 0.2.0 to the last one.
+RELEASES = ["92c192f", "e250364d", "18540684", "6d53fd66"]
 NO_NODE = {"nodeSelector": {"example.org/none": "none"}}
 TYPO = {"server": {"config": {"issuance": {"ca_tll": "72h"}}}}
 
@@ -72,9 +71,9 @@ def changed_annotation() -> None:
 
 
 def released_chart() -> None:
-    """The servers of the released chart read a ConfigMap, which must stay as it is until the last one is replaced."""
+    """An upgrade from the last release's chart keeps the members and their secret, also after a failed rollout."""
     old = DIR / "released.tgz"
-    run("git", "archive", "--prefix", "chancery/", "-o", old, f"{RELEASED}:{CHART}")
+    run("git", "archive", "--prefix", "chancery/", "-o", old, f"{RELEASES[-1]}:{CHART}")
     with release("released") as servers:
         values = {"trustDomain": "example.org", "registrar": {"className": "released"}, "agent": {"socketDir": "/run/chancery-agent/released"}}
         # The node has only the images of this version.
@@ -85,9 +84,6 @@ def released_chart() -> None:
         check_stuck_rollout(servers)
         servers.helm({})
         assert servers.members() == members and get("-n released secret chancery-server")["data"] == secret
-        servers.helm({})
-        assert "NotFound" in failure(lambda: servers.kubectl("get configmap chancery-server"))
-        assert "NotFound" in failure(lambda: servers.kubectl("get configmap chancery-agent"))
         servers.helm({"gitOps": True})
         assert servers.members() == members
 
@@ -99,16 +95,14 @@ def without_pods(class_name: str) -> Json:
 
 
 def reused_values() -> None:
-    """An upgrade from each released chart keeps the lifetimes, and the ConfigMap that the old agents mount."""
+    """An upgrade from each released chart keeps the lifetimes, and accepts new values."""
     old = DIR / "reused.tgz"
-    for commit in [RELEASED, *LATER_RELEASES]:
+    for commit in RELEASES:
         run("git", "archive", "--prefix", "chancery/", "-o", old, f"{commit}:{CHART}")
         Release("reused").helm(without_pods("reused"), "--create-namespace --skip-crds", old)
-        before = get("-n reused configmap chancery-agent")["data"]
         run("helm", *f"upgrade chancery {CHART} -n reused --reuse-values --no-hooks --set agent.config.log_level=debug".split())
         assert "issuance" not in settings(get("-n reused statefulset chancery-server"))
         assert settings(get("-n reused daemonset chancery-agent"), "agent.toml")["log_level"] == "debug"
-        assert get("-n reused configmap chancery-agent")["data"] == before
         run("helm", "uninstall", "chancery", "-n", "reused")
     kubectl("delete namespace reused --wait=false")
 

@@ -8,17 +8,6 @@
 {{- if $values.adminSocketDir }}
 {{- $_ := set $folders "admin" (dict "socket" $values.adminSocketName) }}
 {{- end }}
-{{- /* Agents of charts up to 0.4.0 mount this ConfigMap. It stays unchanged until a rollout has replaced them all. */}}
-{{- with lookup "v1" "ConfigMap" (include "chancery.agentNamespace" .) (print $name "-agent") }}
-{{- $set := lookup "apps/v1" "DaemonSet" .metadata.namespace .metadata.name }}
-{{- $isRolling := lt (dig "status" "updatedNumberScheduled" 0 $set) (dig "status" "currentNumberScheduled" 0 $set) }}
-{{- if and $set (or $isRolling (not (dig "spec" "template" "metadata" "annotations" "agent.toml" "" $set))) }}
-apiVersion: v1
-kind: ConfigMap
-{{ include "chancery.metadata" $agent }}
-data: {{ toJson .data }}
-{{- end }}
-{{- end }}
 {{- with $values.trustBundle }}
 ---
 # Separate from the published bundle, so that no upgrade or rollback overwrites that.

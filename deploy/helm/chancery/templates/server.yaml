@@ -37,16 +37,6 @@ kind: Secret
 data:
   cluster-secret: {{ dig "data" "cluster-secret" (randAlphaNum 43 | b64enc) (lookup "v1" "Secret" .Release.Namespace $name) }}
 {{- end }}
-{{- /* Pods of chart 0.2.0 mount this ConfigMap. It stays unchanged until a rollout has replaced pod 0, which is the last. */}}
-{{- with lookup "v1" "ConfigMap" .Release.Namespace $name }}
-{{- if not (lookup "v1" "Pod" $.Release.Namespace (print $name "-0") | dig "metadata" "annotations" "chancery.toml" "") }}
----
-apiVersion: v1
-kind: ConfigMap
-{{ include "chancery.metadata" $server }}
-data: {{ toJson .data }}
-{{- end }}
-{{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
