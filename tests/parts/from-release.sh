@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The steps of tests/parts/runbooks that begin with an older release. Sourced.
+# The steps of tests/parts/runbooks that begin with the last release. Sourced.
 # shellcheck disable=SC2154,SC2016 # That script sets the variables, or the hosts expand them.
 
 # Writes the packages of a commit to FOLDER/packages, with that commit's units and scripts.
@@ -13,7 +13,7 @@ build_release_packages() { # the commit, FOLDER
         CHANCERY_BIN_DIR=$programs OUT="$2/packages" VERSION=0.0.0 "$2/source/scripts/deb" >/dev/null
 }
 
-# Upgrades by the runbook, and takes the changelog's action for backups. host-2 keeps the old agent.
+# Upgrades by the runbook. host-2 keeps the old agent.
 upgrade_from_release() {
     local host level
     for host in "${members[@]}" payments-1; do
@@ -33,7 +33,5 @@ upgrade_from_release() {
     level=$(sed -n 's/^| \([0-9]*\) | .*/\1/p' docs/reference/releases.md | tail -n 1)
     for host in node-1 payments-1; do
         WAIT=900 eventually "$host" "chancery cluster status -output json | grep -E '\"feature_level\": ?$level\b'"
-        eventually "$host" 'chancery status | grep "no recovery key"'
-        type_on "$host" 'chancery backup recovery-key -file /etc/credstore/chancery.recovery-key'
     done
 }

@@ -15,10 +15,6 @@ from .programs import Daemon, Version, error_of, require, run, say, until
 
 # Programs with the feature `faults` raise the feature level after this time. Others ignore it, and wait ten minutes.
 SHORT_LEVEL_DELAY = {"CHANCERY_FAULT_LEVEL_OFFERED_MS": "15000"}
-FIRST_RELEASE_LEVEL = 6
-# Up to this feature level, servers may call newer data corrupt. docs/runbooks/upgrade.md quotes their message.
-LAST_LEVEL_WITH_OLD_REFUSAL = 10
-OLD_REFUSAL = "a proposal holds a command that this version does not know"
 
 
 class Upgrade:
@@ -28,10 +24,7 @@ class Upgrade:
         self.root = Cluster(folder / "root", old, ports, cleanup)
         self.downstream = Cluster(folder / "downstream", old, ports, cleanup)
         self.clusters = [self.root, self.downstream]
-        self.has_swarms = not error_of(lambda: run(old.server, "swarm", "list", "-h"))
-        self.has_apply = not error_of(lambda: run(old.server, "apply", "-h"))
         self.numbers = itertools.count()
-        self.has_check = not error_of(lambda: run(old.server, "cluster", "status", "-check", "-h"))
         self.daemons: list[Daemon] = [*self.root.nodes, *self.downstream.nodes]
         self.changing_agents: list[Agent] = []
         self.writers: list[Writer] = []
@@ -61,10 +54,7 @@ class Upgrade:
                 self.start_old_program()
             else:
                 say("skipped: the old program's refusal to start, because both versions have the same feature level")
-        if self.old_level == FIRST_RELEASE_LEVEL:
-            say("skipped: a restore by version 0.1.0, after which agents with a renewed SVID must attest again")
-        else:
-            self.restore(self.old)
+        self.restore(self.old)
         self.restore(self.new)
         self.stop_clients()
         self.check_faults()
@@ -79,14 +69,9 @@ class Upgrade:
         say(f"the old clusters run at feature level {self.old_level}")
         for cluster in self.clusters:
             self.start_agents(cluster)
-            if self.has_swarms:
-                cluster.nodes[0].call(f"swarm create {cluster.name} -ttl 2h -kind x509")
-                cluster.nodes[0].call(f"swarm mint {cluster.name} -task revoked")
-                cluster.nodes[0].call(f"swarm revoke {cluster.name} -task revoked")
-        if not self.has_swarms:
-            say("skipped: swarms and revocations, which the old version lacks")
-        if not self.has_apply:
-            say("skipped: `apply` by the old command line, which lacks it")
+            cluster.nodes[0].call(f"swarm create {cluster.name} -ttl 2h -kind x509")
+            cluster.nodes[0].call(f"swarm mint {cluster.name} -task revoked")
+            cluster.nodes[0].call(f"swarm revoke {cluster.name} -task revoked")
         self.cleanup.callback(self.stop_clients)
         for client in self.clients:
             client.start()
@@ -146,7 +131,7 @@ class Upgrade:
         for node in cluster.nodes:
             cluster.replace(node, version)
             self.check_status(cluster)
-            # Old versions may hand over to another voter than the requested one. With one old node, that does not matter.
+            # Each version leads the mixed cluster once.
             if [each.version for each in cluster.nodes].count(self.old) == 1:
                 cluster.make_leader(self.new)
                 self.check_writes(writer)
@@ -184,8 +169,7 @@ class Upgrade:
                 node.start(self.old)
                 message = until(f"the old program to exit on {node.name}", partial(error_of, node.check_running))
                 say(message)
-                is_old_refusal = self.old_level <= LAST_LEVEL_WITH_OLD_REFUSAL and OLD_REFUSAL in message
-                if not ("feature level" in message or is_old_refusal) or "exited with 1:" not in message:
+                if "feature level" not in message or "exited with 1:" not in message:
                     self.faults.append(f"the old program does not name the feature level when it refuses to start: {message}")
                 node.stop()
                 node.start(self.new)
@@ -281,7 +265,7 @@ class Upgrade:
         def mint(node: Node, task: str) -> str:
             return node.call(f"swarm mint {cluster.name} -task {task}")
 
-        for node in cluster.nodes if self.has_swarms else []:
+        for node in cluster.nodes:
             until(f"{node.name} to mint", partial(mint, node, "allowed"), 30)
             error = error_of(partial(mint, node, "revoked"))
             require("is revoked" in error, f"{node.name} does not refuse the revoked task: {error or 'it minted'}")
@@ -289,7 +273,7 @@ class Upgrade:
     def check_apply(self, cluster: Cluster) -> None:
         """Each command line creates, changes and prunes entries at each node. The other one then finds no difference."""
         file = self.folder / "mixed.json"
-        for node, (client, other) in itertools.product(cluster.nodes if self.has_apply else [], itertools.permutations([self.old, self.new])):
+        for node, (client, other) in itertools.product(cluster.nodes, itertools.permutations([self.old, self.new])):
             number = next(self.numbers)
             paths = {"changed": f"/mixed/changed-{number}", f"new-{number}": f"/mixed/new-{number}"}
             entries = [{"name": name, "spiffe_id": path, "parent_id": "/host/none", "selectors": ["unix:uid:1"]} for name, path in paths.items()]
@@ -302,7 +286,6 @@ class Upgrade:
     def check_new_hosts(self, cluster: Cluster) -> None:
         """An agent of each version attests with a join token, and serves an SVID."""
         for version in (self.old, self.new):
-            earlier = cluster.nodes[0].agents()
             agent = Agent(cluster, f"late-{next(self.numbers)}", version)
             workload = Workload(agent, version, self.root.bundle)
             workload.register(workload.spiffe_id)
@@ -310,10 +293,6 @@ class Upgrade:
                 agent.restart(version)
             finally:
                 agent.stop()
-            # Old agents do not report their shutdown, so they would raise `hosts_vanished`.
-            if version == self.old:
-                (added,) = cluster.nodes[0].agents() - earlier
-                cluster.nodes[0].call("agent evict -spiffeID", DOMAIN + added)
 
     def check_lock(self, workload: Workload) -> None:
         """A lock at the root takes an identity from a workload, whatever its cluster and the version of its agent."""
@@ -328,8 +307,7 @@ class Upgrade:
     def check_status(self, cluster: Cluster) -> None:
         """An operator sees no problem on any node."""
         for node in cluster.nodes:
-            has_check = node.version == self.new or self.has_check
-            probe = partial(node.call, "cluster status -check" if has_check else "cluster status")
+            probe = partial(node.call, "cluster status -check")
             if error := error_of(partial(until, f"a good status on {node.name} ({node.version.name})", probe, 60)):
                 say(error)
                 self.faults.append(error)
