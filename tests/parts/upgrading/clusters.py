@@ -54,11 +54,11 @@ class Node(Daemon):
 
 
 class Cluster:
-    def __init__(self, home: Path, version: Version, ports: Iterator[int], cleanup: ExitStack) -> None:
+    def __init__(self, home: Path, version: Version, ports: Iterator[int], cleanup: ExitStack, size: int = 3) -> None:
         self.name = home.name
         self.home = home
         self.bundle = home / "bundle.pem"
-        self.nodes = [Node(f"{self.name} node {n}", home / f"node-{n}", version, ports) for n in (1, 2, 3)]
+        self.nodes = [Node(f"{self.name} node {n}", home / f"node-{n}", version, ports) for n in range(1, size + 1)]
         self.servers = json.dumps([node.api for node in self.nodes])
         # Further keys of [issuance], and further sections.
         self.settings = ""
@@ -153,7 +153,7 @@ class Cluster:
             require(len(ready) == len(self.nodes), f"{node.name} reports {members}")
             return True
 
-        until(f"three ready voters in the {self.name} cluster", lambda: all(map(is_ready, self.nodes)))
+        until(f"all voters to be ready in the {self.name} cluster", lambda: all(map(is_ready, self.nodes)))
 
     def make_leader(self, version: Version) -> None:
         """Moves the leadership to a node of that version."""
