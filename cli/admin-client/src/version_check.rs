@@ -55,7 +55,7 @@ impl VersionCheck {
             None => self.ask(route).await,
         };
         match release {
-            Some(release) if release.is_too_old_for(Release::CURRENT) => Err(TooOld {
+            Some(release) if release.is_too_old() => Err(TooOld {
                 server: route.server(),
                 release,
                 was_write: !is_repeatable(path),
@@ -76,7 +76,7 @@ impl VersionCheck {
             Err(status) if status.code() == Code::PermissionDenied => None,
             Err(_) => return None,
         };
-        let is_too_old = release.is_some_and(|release| release.is_too_old_for(Release::CURRENT));
+        let is_too_old = release.is_some_and(Release::is_too_old);
         self.has_passed.store(!is_too_old, Ordering::Relaxed);
         release
     }

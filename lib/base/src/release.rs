@@ -13,11 +13,11 @@ pub struct Release {
 }
 
 impl Release {
-    /// The release of this program.
-    pub const CURRENT: Self = Self {
-        major: number(env!("CARGO_PKG_VERSION_MAJOR")),
-        minor: number(env!("CARGO_PKG_VERSION_MINOR")),
-    };
+    /// The release of this program. A build between releases has the version of the last one, but already
+    /// belongs to the next.
+    pub const CURRENT: Self = Self { major: 0, minor: 6 };
+    /// The release before [`Self::CURRENT`], and the oldest that this program works with.
+    const PREVIOUS: Self = Self { major: 0, minor: 5 };
 
     /// The release of a version such as `0.5.0`, `0.5.0-rc1` or `0.5.0+git20270105`.
     pub fn parse(version: &str) -> Option<Self> {
@@ -29,19 +29,9 @@ impl Release {
         })
     }
 
-    /// Whether this is more than one release before `other`.
-    ///
-    /// The numbers do not show which release was the last before a new major version. So `2.0`
-    /// accepts every `1.x`.
-    pub fn is_too_old_for(self, other: Self) -> bool {
-        let oldest = match other.minor.checked_sub(1) {
-            Some(minor) => Self { minor, ..other },
-            None => Self {
-                major: other.major.saturating_sub(1),
-                minor: 0,
-            },
-        };
-        self < oldest
+    /// Whether this is more than one release before this program's.
+    pub fn is_too_old(self) -> bool {
+        self < Self::PREVIOUS
     }
 }
 
@@ -49,13 +39,6 @@ impl Release {
 impl fmt::Display for Release {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.major, self.minor)
-    }
-}
-
-const fn number(digits: &str) -> u32 {
-    match u32::from_str_radix(digits, 10) {
-        Ok(number) => number,
-        Err(_) => panic!("cargo sets the parts of a version to numbers"),
     }
 }
 
@@ -80,28 +63,20 @@ mod tests {
     }
 
     #[test]
-    fn current_is_the_version_of_the_workspace() {
-        let version = env!("CARGO_PKG_VERSION");
-        assert_eq!(Release::parse(version), Some(Release::CURRENT));
+    fn version_of_the_workspace_is_the_current_or_the_previous_release() {
+        let own = Release::parse(env!("CARGO_PKG_VERSION")).unwrap();
+        assert!(
+            [Release::PREVIOUS, Release::CURRENT].contains(&own),
+            "{own}"
+        );
     }
 
     #[test]
-    fn is_too_old_for_allows_one_release_before_and_all_later_ones() {
-        for (version, other, expected) in [
-            ("0.4.9", "0.6.0", true),
-            ("0.5.0", "0.6.3", false),
-            ("0.6.0", "0.6.0", false),
-            ("0.9.0", "0.6.0", false),
-            ("0.8.0", "0.10.0", true),
-            ("0.9.0", "0.10.0", false),
-            ("0.9.0", "1.0.0", false),
-            ("0.9.0", "1.1.0", true),
-            ("0.9.0", "2.0.0", true),
-            ("1.0.0", "0.9.0", false),
-        ] {
-            let release = Release::parse(version).unwrap();
-            let is_too_old = release.is_too_old_for(Release::parse(other).unwrap());
-            assert_eq!(is_too_old, expected, "{version} for {other}");
+    fn is_too_old_allows_one_release_before_and_all_later_ones() {
+        let too_old = |version| Release::parse(version).unwrap().is_too_old();
+        assert!(too_old("0.4.9"));
+        for version in ["0.5.0", "0.6.3", "0.10.0", "1.0.0"] {
+            assert!(!too_old(version), "{version}");
         }
     }
 

@@ -15,7 +15,7 @@ pub fn is_too_old(response: &MetadataMap) -> bool {
         .get(VERSION_METADATA)
         .and_then(|value| value.to_str().ok());
     let release = version.and_then(Release::parse);
-    release.is_some_and(|release| release.is_too_old_for(Release::CURRENT))
+    release.is_some_and(Release::is_too_old)
 }
 
 #[cfg(test)]

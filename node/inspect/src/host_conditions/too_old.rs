@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use chancery_base::environment;
 use chancery_base::release::Release;
-use chancery_cluster::formation::VERSION;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::server::AGENTS_TOO_OLD;
 use chancery_raft_store::model::Agent;
@@ -34,16 +33,14 @@ async fn cause(state: &StateHandle) -> Option<String> {
     let oldest = agents.iter().filter_map(|agent| release(agent)).min()?;
     let sequences: Vec<_> = agents.iter().map(|agent| agent.sequence).collect();
     Some(format!(
-        "chancery-agent is more than one release older than this server ({VERSION}) on {}; the oldest release is {oldest}",
+        "chancery-agent is more than one release older than this server on {}; the oldest release is {oldest}",
         names(&state.local(), &sequences)
     ))
 }
 
 /// The record of a host outlasts the host, so an agent counts only while it can use its SVID.
 fn is_too_old(agent: &Agent, now: i64) -> bool {
-    release(agent).is_some_and(|release| release.is_too_old_for(Release::CURRENT))
-        && !agent.is_banned()
-        && now < expires_at(agent)
+    release(agent).is_some_and(Release::is_too_old) && !agent.is_banned() && now < expires_at(agent)
 }
 
 /// `None` for SPIRE's agent, and if the agent has reported no version.
@@ -53,6 +50,8 @@ fn release(agent: &Agent) -> Option<Release> {
 
 #[cfg(test)]
 mod tests {
+    use chancery_cluster::formation::VERSION;
+
     use super::*;
 
     const NOW: i64 = 1_800_000_000;

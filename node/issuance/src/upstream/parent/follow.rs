@@ -157,7 +157,7 @@ impl Follower<'_> {
             version,
         } = attached;
         let condition = PARENT_TOO_OLD.scoped("");
-        condition.set(too_old(&version, &self.parent.version));
+        condition.set(too_old(&version));
         let mut answer = Some(first);
         let mut report_at = Instant::now() + REPORT_INTERVAL;
         let mut checks =
@@ -270,10 +270,10 @@ impl Follower<'_> {
 }
 
 /// The cause of `parent_too_old`, if it applies to a parent with this version.
-fn too_old(version: &str, own: &str) -> Option<String> {
+fn too_old(version: &str) -> Option<String> {
     let release = Release::parse(version)?;
-    release.is_too_old_for(Release::parse(own)?).then(|| {
-        format!("the parent cluster runs Chancery {release}, which is more than one release older than this server ({own})")
+    release.is_too_old().then(|| {
+        format!("the parent cluster runs Chancery {release}, which is more than one release older than this server")
     })
 }
 
@@ -344,9 +344,9 @@ mod tests {
     }
 
     #[test]
-    fn too_old_previous_release_or_unknown_version_is_none() {
-        for version in ["0.7.0", "0.8.1", "0.9.0", ""] {
-            assert_eq!(too_old(version, "0.8.0"), None, "{version}");
+    fn too_old_supported_or_unknown_version_is_none() {
+        for version in [env!("CARGO_PKG_VERSION"), "99.0.0", ""] {
+            assert_eq!(too_old(version), None, "{version}");
         }
     }
 

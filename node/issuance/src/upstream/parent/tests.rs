@@ -241,7 +241,7 @@ async fn follow_pushes_each_bundle_once() {
 #[tokio::test]
 async fn follow_old_parent_is_a_condition_until_it_is_upgraded() {
     let server = Server::start().await;
-    server.world().version = "0.6.2".into();
+    server.world().version = "0.4.2".into();
     let dir = files(&server, "a");
     let parent = parent(&server, dir.path());
     let (_vouched, ids) = watch::channel(KeysInUse::default());
@@ -255,11 +255,8 @@ async fn follow_old_parent_is_a_condition_until_it_is_upgraded() {
     let test = async {
         assert!(next(&mut bundles).await.is_empty());
         let said = cause().unwrap();
-        assert!(
-            said.contains("Chancery 0.6,") && said.contains("0.8.0"),
-            "{said}"
-        );
-        server.world().version = "0.7.0".into();
+        assert!(said.contains("Chancery 0.4,"), "{said}");
+        server.world().version = env!("CARGO_PKG_VERSION").into();
         server.cut();
         until("it does not attach again", || {
             server.world().attached.len() > 1

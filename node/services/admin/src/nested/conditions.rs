@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chancery_base::release::Release;
-use chancery_cluster::formation::VERSION;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::authorities::{
     DOWNSTREAM_DETACHED, DOWNSTREAM_KEY_LIMIT_NEAR, DOWNSTREAM_TOO_OLD,
@@ -114,9 +113,9 @@ fn name(child: &Child) -> &str {
 /// The cause of `downstream_too_old`, if it applies to this cluster's version.
 fn too_old(child: &Child) -> Option<String> {
     let release = Release::parse(&child.version)?;
-    release.is_too_old_for(Release::CURRENT).then(|| {
+    release.is_too_old().then(|| {
         format!(
-            "downstream cluster {} runs Chancery {release}, which is more than one release older than this server ({VERSION})",
+            "downstream cluster {} runs Chancery {release}, which is more than one release older than this server",
             name(child)
         )
     })
@@ -217,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn too_old_names_the_cluster_and_both_versions() {
+    fn too_old_names_the_cluster_and_its_release() {
         let of = |version: &str| {
             too_old(&Child {
                 name: "payments".into(),
@@ -226,11 +225,8 @@ mod tests {
             })
         };
         let cause = of("0.3.0").unwrap();
-        assert!(
-            cause.contains("payments runs Chancery 0.3,") && cause.contains(VERSION),
-            "{cause}"
-        );
-        for version in [VERSION, "99.0.0", "unknown", ""] {
+        assert!(cause.contains("payments runs Chancery 0.3,"), "{cause}");
+        for version in [env!("CARGO_PKG_VERSION"), "99.0.0", "unknown", ""] {
             assert_eq!(of(version), None, "{version}");
         }
     }
