@@ -88,6 +88,7 @@ pub(crate) use self::settings::key_type;
 use self::signals::StopSignals;
 use self::status_line::keep_status_line;
 use self::storage::{OpenStorage, make_room};
+pub(crate) use self::storage::{open_snapshots, open_store};
 use self::upstream_tasks::{parent, upstream_tasks};
 use self::web::{serve_web, start_platforms};
 
@@ -227,6 +228,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     make_room(&config)?;
     let record = load_or_create_record(&config)?;
     check_high_water(&config.data_dir, &record)?;
+    crate::backup::migrate_older_state(&config, Arc::clone(&lock), &record)?;
     let keys = KeyBackend::open(&config, &plugins).await?;
     let mut node = Node::new(record, plan, &host)?;
     let join = node.join_cluster(&config, &host, peer_port, &admin_port, &mut signals);

@@ -25,7 +25,7 @@ use chancery_department::returns::has_enrolled_window;
 use chancery_issuance::authority::Issuer;
 use chancery_issuance::ledger::Ledger;
 use chancery_plugin::Plugins;
-use chancery_raft_store::command::{FEATURE_LEVEL, RETURNS_LEVEL};
+use chancery_raft_store::command::FEATURE_LEVEL;
 use chancery_server_config::Config;
 use chancery_settings_services::OwnSettings;
 use chancery_transport::TlsState;
@@ -115,8 +115,7 @@ impl Health {
 
     fn are_returns_paused(&self) -> bool {
         let directory = self.state.local();
-        directory.cluster().feature_level >= RETURNS_LEVEL
-            && directory.cluster().are_returns_paused()
+        directory.cluster().are_returns_paused()
             && (self.has_returns || has_enrolled_window(&directory))
     }
 

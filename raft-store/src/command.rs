@@ -55,29 +55,25 @@ pub use self::housekeeping::{
 pub use self::invitation::{CreateInvitation, RedeemInvitation, Redemption, RevokeInvitation};
 pub use self::issuance::{RetireAuthorities, SetAuthorityScope, SetIssuanceMode};
 pub use self::keys::AdoptKeys;
-pub use self::ledger::{HolderNote, NoteHolders, PruneHolders, Renewal, ReportRenewals};
+pub use self::ledger::{HolderNote, NoteHolders, PruneHolders, ReportRenewals};
 pub use self::lock::{ChangeLocks, LiftLocks, LockChange, SetLocks};
 pub use self::login::{ClaimLogin, LoginEnd, SettleLogin};
 pub use self::membership::{
-    ACCESS_TOKENS_LEVEL, AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken,
-    FEATURE_LEVEL, Found, ORIGINS_LEVEL, RaiseFeatureLevel, RecordTime, RemoveMember,
-    SHORT_FAULTS_LEVEL, STRICTER_RULES_LEVEL, SWARMS_LEVEL, SetClock, VoterClock,
+    AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken, FEATURE_LEVEL, Found,
+    OLDEST_LEVEL, RaiseFeatureLevel, RecordTime, RemoveMember, SetClock, VoterClock,
 };
 pub use self::nested::{KeyChanges, NoteChild, PruneChildren, RetireChild, SyncUpstream};
 pub use self::outcome::{EntryResult, Outcome, Refusal};
 pub use self::returns::{
-    AllowReturns, NoteDownstreamMember, RETURNS_LEVEL, ReturnAgent, ReturnProof, SetReturnWindow,
+    AllowReturns, NoteDownstreamMember, ReturnAgent, ReturnProof, SetReturnWindow,
 };
 pub use self::set::{ApplySet, RefusedChange, SetAction, SetChange, SetObject, SetOutcome};
 pub use self::swarm::{
-    ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SWARM_GUARDS_LEVEL,
-    SetSwarm, UseProof, WithdrawRevocation,
+    ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SetSwarm, UseProof,
+    WithdrawRevocation,
 };
 
-use crate::model::{
-    AuditCheckpoint, Authority, AuthorityKind, Binding, ChildHealth, Department, Set,
-    SigningRequest,
-};
+use crate::model::{Binding, ChildHealth, Department};
 
 /// Identifies a request for ever: a retry with the same id is applied once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -103,13 +99,13 @@ pub struct Proposal {
     #[prost(int64, tag = "2")]
     pub time_ms: i64,
     /// Clocks of the voters as the leader knew them, its own included. Only set for a large step of
-    /// the cluster clock. Since feature level 1.
+    /// the cluster clock.
     #[prost(message, repeated, tag = "3")]
     pub clocks: Vec<VoterClock>,
-    /// Who caused it; missing for background work, and if a leader of an older version dropped it.
+    /// Who caused it; missing for background work.
     #[prost(message, optional, tag = "4")]
     pub actor: Option<Actor>,
-    /// The cluster's [running time](crate::model::RunningTime), set by the leader. Used from feature level 23.
+    /// The cluster's [running time](crate::model::RunningTime), set by the leader.
     #[prost(int64, tag = "5")]
     pub running_ms: i64,
     /// What to do. Missing in a proposal of a newer version: the node stops.
@@ -277,7 +273,7 @@ pub enum Command {
     /// Records who holds SVIDs of an authority, before they are handed out.
     #[prost(message, tag = "80")]
     NoteHolders(NoteHolders),
-    /// Reports renewed SVIDs to the nodes that issued the older ones.
+    /// Changes nothing, and is never proposed. Stored logs may have it.
     #[prost(message, tag = "81")]
     ReportRenewals(ReportRenewals),
     /// Removes holders whose SVIDs have expired.
@@ -534,178 +530,10 @@ impl Command {
         )
     }
 
-    /// Feature level that the cluster must have reached before the command may be proposed: an
-    /// older member would stop at it.
-    pub fn feature_level(&self) -> u32 {
-        match self {
-            Self::NoteDownstreamMember(c) if c.member.refused => STRICTER_RULES_LEVEL,
-            Self::CreateInvitation(_) | Self::RedeemInvitation(_) | Self::RevokeInvitation(_) => {
-                crate::model::Invitation::FEATURE_LEVEL
-            }
-            Self::SetLocks(_) | Self::LiftLocks(_) | Self::ChangeLocks(_) => {
-                crate::model::Lock::FEATURE_LEVEL
-            }
-            Self::AttestAgent(c) | Self::AttestNewAgent(c) if c.is_key_unproven => {
-                AttestAgent::UNPROVEN_KEY_LEVEL
-            }
-            Self::RenewAgent(c) if !c.caller_serial.is_empty() => STRICTER_RULES_LEVEL,
-            Self::MarkCompromised(_) | Self::RecordTime(_) | Self::UndoClockJump(_) => {
-                SHORT_FAULTS_LEVEL
-            }
-            Self::InheritAuthority(_) => InheritAuthority::FEATURE_LEVEL,
-            Self::SetSigningRequest(_) | Self::CertifyAuthority(_) => SigningRequest::FEATURE_LEVEL,
-            Self::BeginKey(c) if c.slot == SigningRequest::SLOT => SigningRequest::FEATURE_LEVEL,
-            _ if self.is_about_returns() => RETURNS_LEVEL,
-            _ if self.has_policy_or_user_claim() => crate::model::Policy::FEATURE_LEVEL,
-            _ if self.has_access_tokens_or_users() => ACCESS_TOKENS_LEVEL,
-            Self::SyncUpstream(command) if command.key_changes.is_some() => {
-                KeyChanges::FEATURE_LEVEL
-            }
-            Self::NoteChild(command) if !command.retired_x509_key_ids.is_empty() => {
-                NoteChild::RETIRED_CAS_LEVEL
-            }
-            Self::CreateDepartment(_)
-            | Self::UpdateDepartment(_)
-            | Self::SuspendDepartment(_)
-            | Self::ResumeDepartment(_)
-            | Self::DeleteDepartment(_)
-            | Self::EnrolDepartment(_)
-            | Self::SetDepartmentBundle(_)
-            | Self::SyncEstate(_)
-            | Self::NoteChildHealth(_)
-            | Self::Bind(_)
-            | Self::Unbind(_)
-            | Self::CreateSignIn(_)
-            | Self::EndSignIns(_) => Department::FEATURE_LEVEL,
-            Self::ApplySet(_) => Set::FEATURE_LEVEL,
-            Self::RecordCheckpoints(_) => AuditCheckpoint::FEATURE_LEVEL,
-            Self::NoteChild(NoteChild {
-                child: Some(child), ..
-            }) if !child.audit_checkpoints.is_empty() => AuditCheckpoint::FEATURE_LEVEL,
-            Self::WithdrawRevocation(_) | Self::UseProof(_) => SWARM_GUARDS_LEVEL,
-            Self::CreateSwarm(SetSwarm { swarm: Some(swarm) })
-            | Self::UpdateSwarm(SetSwarm { swarm: Some(swarm) })
-                if swarm.require_bound_proofs =>
-            {
-                SWARM_GUARDS_LEVEL
-            }
-            Self::CreateSwarm(_)
-            | Self::UpdateSwarm(_)
-            | Self::DeleteSwarm(_)
-            | Self::RevokeInSwarm(_)
-            | Self::ClaimQuota(_) => SWARMS_LEVEL,
-            _ if self.has_wit_or_wag() => SWARMS_LEVEL,
-            Self::AttestAgent(command) if !command.key_sha256.is_empty() => {
-                AttestAgent::WITH_KEY_LEVEL
-            }
-            Self::CreateNodeToken(_)
-            | Self::ChangeMembers(_)
-            | Self::RemoveMember(_)
-            | Self::SetClock(_) => 1,
-            Self::AnnounceMember(command) if !command.peer_address.is_empty() => {
-                AnnounceMember::WITH_PEER_ADDRESS_LEVEL
-            }
-            Self::PruneAuthorities(_) => PruneAuthorities::FEATURE_LEVEL,
-            Self::AdoptKeys(_) => AdoptKeys::FEATURE_LEVEL,
-            Self::ClaimLogin(_) | Self::SettleLogin(_) => ClaimLogin::FEATURE_LEVEL,
-            Self::SetIssuanceMode(_) => 3,
-            Self::AttestNewAgent(_) => 9,
-            Self::SetAuthorityScope(_) | Self::RetireAuthorities(_) => {
-                SetAuthorityScope::FEATURE_LEVEL
-            }
-            Self::NoteHolders(_) | Self::ReportRenewals(_) | Self::PruneHolders(_) => {
-                NoteHolders::FEATURE_LEVEL
-            }
-            Self::SyncUpstream(command) if command.keep_missing => SyncUpstream::KEEPS_OTHERS_LEVEL,
-            Self::SyncUpstream(_)
-            | Self::NoteChild(_)
-            | Self::PruneChildren(_)
-            | Self::RetireChild(_) => SyncUpstream::FEATURE_LEVEL,
-            Self::AttestAgent(AttestAgent {
-                holder: Some(_), ..
-            })
-            | Self::RenewAgent(RenewAgent {
-                holder: Some(_), ..
-            }) => NoteHolders::WITH_SVIDS_LEVEL,
-            Self::RecordAuthority(command)
-                if command
-                    .authority
-                    .as_ref()
-                    .is_some_and(Authority::has_upstream_root) =>
-            {
-                SyncUpstream::FEATURE_LEVEL
-            }
-            // Proposed only after every member has reported that it knows the level.
-            _ => 0,
-        }
-    }
-
-    fn is_about_returns(&self) -> bool {
-        match self {
-            Self::ReturnAgent(_)
-            | Self::AllowReturns(_)
-            | Self::SetReturnWindow(_)
-            | Self::NoteDownstreamMember(_) => true,
-            Self::AttestAgent(c) | Self::AttestNewAgent(c) => !c.return_key.is_empty(),
-            Self::RenewAgent(c) => !c.return_key.is_empty(),
-            Self::EnrolDepartment(c) => c.return_within.is_some(),
-            _ => false,
-        }
-    }
-
-    /// Whether it has a department's policy or the claim of a swarm's users, which older members would drop.
-    fn has_policy_or_user_claim(&self) -> bool {
-        let has_policy = |department: &Department| department.limits.policy.is_some();
-        let has_claim =
-            |swarm: &crate::model::Swarm| swarm.users.iter().any(|users| !users.claim.is_empty());
-        match self {
-            Self::CreateDepartment(department) => has_policy(department),
-            Self::UpdateDepartment(c) => c.limits.policy.is_some(),
-            Self::SyncEstate(c) => c.department.iter().any(has_policy),
-            Self::CreateSwarm(c) | Self::UpdateSwarm(c) => c.swarm.iter().any(has_claim),
-            Self::ApplySet(c) => c.changes.iter().any(|change| match &change.object {
-                Some(SetObject::Department(department)) => has_policy(department),
-                Some(SetObject::Swarm(swarm)) => has_claim(swarm),
-                _ => false,
-            }),
-            _ => false,
-        }
-    }
-
-    /// Whether an older command would bring a record about access tokens or users into the state.
-    fn has_access_tokens_or_users(&self) -> bool {
-        let is_new = |swarm: &crate::model::Swarm| {
-            swarm.users.is_some() || swarm.allows(AuthorityKind::Access)
-        };
-        match self {
-            Self::CreateSwarm(c) | Self::UpdateSwarm(c) => c.swarm.as_ref().is_some_and(is_new),
-            Self::ApplySet(c) => c.changes.iter().any(
-                |change| matches!(&change.object, Some(SetObject::Swarm(swarm)) if is_new(swarm)),
-            ),
-            Self::BeginKey(c) => c.slot.split('/').next() == Some(AuthorityKind::Access.as_str()),
-            _ => false,
-        }
-    }
-
-    /// Whether an older command would bring a record about WIT-SVIDs or WAGs into the state.
-    fn has_wit_or_wag(&self) -> bool {
-        let is_new = |kind| matches!(kind, AuthorityKind::Wit | AuthorityKind::Wag);
-        match self {
-            Self::CreateEntries(c) => c.entries.iter().any(|entry| entry.wit_svid_ttl != 0),
-            Self::UpdateEntries(c) => {
-                let mut values = c.updates.iter().flat_map(|update| &update.values);
-                values.any(|entry| entry.wit_svid_ttl != 0)
-            }
-            Self::BeginKey(c) => {
-                let kind = c.slot.split('/').next().and_then(AuthorityKind::from_name);
-                kind.is_some_and(is_new)
-            }
-            Self::AppendBundle(AppendBundle { authorities })
-            | Self::SyncUpstream(SyncUpstream { authorities, .. }) => {
-                authorities.iter().any(|key| is_new(key.kind()))
-            }
-            _ => false,
-        }
+    /// Feature level that the cluster must have reached before the command may be proposed, because a
+    /// member of the last release would stop at it. `None` for a command that the last release knows.
+    pub fn feature_level(&self) -> Option<u32> {
+        None
     }
 }
 

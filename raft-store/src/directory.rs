@@ -45,7 +45,6 @@ pub use self::locks::Locks;
 pub use self::owners::EntryOwners;
 pub use self::sets::Sets;
 pub use self::swarms::Swarms;
-use crate::command::NoteHolders;
 use crate::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Child, Cluster, Department, DownstreamCa,
     Entry, JoinToken, KeyIntent, Member, Selector, TokenLogin,
@@ -566,8 +565,7 @@ impl Directory {
     /// Whether the ledger has all holders of the authority's SVIDs: the authority was created after
     /// the ledger came into force, and no state was lost since.
     pub fn has_all_holders(&self, authority: &Authority) -> bool {
-        self.cluster.feature_level >= NoteHolders::FEATURE_LEVEL
-            && authority.sequence > self.cluster.ledger_from
+        authority.sequence > self.cluster.ledger_from
     }
 
     /// Member by id.

@@ -18,35 +18,26 @@ mod unrecorded;
 mod withdrawals;
 
 use std::collections::BTreeMap;
-use std::io::{self, Read};
-use std::sync::Arc;
+use std::io::{self, Read, Seek};
 
 use openraft::Membership;
-use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_adv::LeaderId;
-use openraft::storage::RaftStateMachine;
 use prost::Message;
 
 pub use self::numbers::GAP;
 use self::numbers::Numbers;
 use self::unrecorded::Unrecorded;
 use crate::apply::{Withdrawal, WithdrawalResult, fold_digest};
-use crate::codec;
-use crate::command::InheritAuthority;
 use crate::log::key;
-use crate::machine::transfer::{build, cleared, current_column, for_each_row, load};
-use crate::machine::{Registry, StateMachine};
+use crate::machine::transfer::{Filler, build, cleared, current_column, for_each_row};
 use crate::model::{
-    Authority, AuthorityKind, AuthorityStatus, BundleAuthority, Cluster, Entry, EpochEnd,
-    KeyIntent, Member, PastEpoch, TokenLogin,
+    Authority, AuthorityStatus, Cluster, Entry, EpochEnd, KeyIntent, Member, PastEpoch, TokenLogin,
 };
-use crate::snapshot::{self, Header, SnapshotFile, Snapshots};
+use crate::snapshot::{self, Snapshots};
 use crate::store::{Batch, Column, Durability, Row, Store, StoreError};
-use crate::types::{LogEntry, LogId, PeerNode, StoredMembership, Vote};
-use crate::view::{Table, Writes, meta};
-
-/// Log entries that are read and applied together.
-const REPLAY_ENTRIES: usize = 512;
+use crate::types::{LogId, PeerNode, StoredMembership, Vote};
+use crate::view::{Table, Writes, decode, meta};
+use crate::{codec, migrate};
 
 /// Longest configured lifetimes in seconds, for SVIDs without a lifetime of their own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -115,8 +106,8 @@ pub struct Begun {
 type Source<'a> = dyn FnMut(&mut dyn FnMut(Vec<u8>, Vec<u8>) -> Result<(), StoreError>) -> Result<(), StoreError>
     + 'a;
 
-/// Begins an epoch from a backup. The backup is read once, and its trailer, which proves that it is
-/// complete, comes last: call [`snapshot::verify`] first, and delete the store if this fails.
+/// Begins an epoch from a backup. Its trailer, which proves that it is complete, is read last:
+/// call [`snapshot::verify`] first, and delete the store if this fails.
 /// `store` must be new.
 ///
 /// # Errors
@@ -124,15 +115,20 @@ type Source<'a> = dyn FnMut(&mut dyn FnMut(Vec<u8>, Vec<u8>) -> Result<(), Store
 pub fn begin_from_backup(
     store: &dyn Store,
     snapshots: &Snapshots,
-    backup: impl Read,
+    mut backup: impl Read + Seek,
     beginning: &EpochParameters,
 ) -> Result<Begun, io::Error> {
-    let mut backup = Some(backup);
+    let cluster = snapshot::cluster(&mut backup)?;
+    backup.rewind()?;
+    if migrate::is_older(&cluster) {
+        let mut copy = Filler::new(store, current_column(store)?);
+        snapshot::decode(backup, |_, rows| copy.put_all(rows))?;
+        copy.finish()?;
+        migrate::convert_state(store)?;
+        return begin_from_replay(store, snapshots, beginning);
+    }
     begin(store, snapshots, beginning, &mut |row| {
-        let Some(backup) = backup.take() else {
-            return Ok(());
-        };
-        snapshot::decode(backup, |_, rows| {
+        snapshot::decode(&mut backup, |_, rows| {
             rows.into_iter()
                 .try_for_each(|(key, value)| row(key, value.unwrap_or_default()))
         })
@@ -140,7 +136,7 @@ pub fn begin_from_backup(
     })
 }
 
-/// Begins an epoch in a store that [`replay`] filled.
+/// Begins an epoch in a store that [`replay`](crate::survivor::replay) filled.
 ///
 /// # Errors
 /// What is wrong with the store.
@@ -168,21 +164,16 @@ fn begin(
     };
     store.write(cleared(target), Durability::Buffered)?;
     let mut conversion = Conversion::new(beginning);
-    let mut batch = Batch::default();
-    source(&mut |key, value| {
-        if let Some(value) = conversion.row(&key, value)? {
-            batch.put(target, key, value);
-        }
-        if batch.ops.len() >= REPLAY_ENTRIES {
-            store.write(std::mem::take(&mut batch), Durability::Buffered)?;
-        }
-        Ok(())
+    let mut converted = Filler::new(store, target);
+    source(&mut |key, value| match conversion.row(&key, value)? {
+        Some(value) => converted.put(key, value),
+        None => Ok(()),
     })?;
     let (mut begun, rows, position) = conversion.end()?;
     for (key, value) in rows {
-        batch.put(target, key, value);
+        converted.put(key, value)?;
     }
-    store.write(std::mem::take(&mut batch), Durability::Buffered)?;
+    converted.finish()?;
     begun.withdrawal_results = withdrawals::apply(store, target, &begun, &beginning.withdrawals)?;
     let vote = Vote {
         leader_id: position.leader_id,
@@ -190,6 +181,7 @@ fn begin(
     };
     // The log continues after a snapshot of this state: all log entries are deleted.
     let at = codec::encode_log_id(&position);
+    let mut batch = Batch::default();
     batch.put(Column::Raft, key::VOTE, codec::encode_vote(&vote));
     batch.put(Column::Raft, key::PURGED, at);
     batch.put(Column::Raft, key::STATE_COLUMN, target.name());
@@ -303,7 +295,7 @@ impl<'a> Conversion<'a> {
                 }
                 let cluster = self.cluster.as_ref();
                 let is_after_jump = cluster.is_some_and(|c| self.beginning.undoes_jump_of(c));
-                retired(authority, cluster.map_or(0, |c| c.feature_level), is_after_jump)
+                retired(authority, is_after_jump)
             }
             // The nodes with open logins are gone. Refusals stay: the token may still refuse the
             // PIN.
@@ -361,7 +353,7 @@ impl<'a> Conversion<'a> {
             .take()
             .ok_or_else(|| missing("cluster record"))?;
         let applied = self.applied.ok_or_else(|| missing("log position"))?;
-        if cluster.id.is_empty() {
+        if !cluster.is_founded() {
             return Err(missing("cluster id"));
         }
         let full = || StoreError::corrupt("a counter of the state is about to overflow");
@@ -463,7 +455,7 @@ fn closed(intent: KeyIntent) -> Option<Vec<u8>> {
 /// Retires the authority of a former member or a lost token. An active authority becomes old and stays trusted; one
 /// that never signed leaves the bundle. In a state from a wrong date, an old one may be the right one
 /// to continue with.
-fn retired(mut authority: Authority, feature_level: u32, is_after_jump: bool) -> Option<Vec<u8>> {
+fn retired(mut authority: Authority, is_after_jump: bool) -> Option<Vec<u8>> {
     let status = match authority.status() {
         AuthorityStatus::Active => AuthorityStatus::Old,
         AuthorityStatus::Old if is_after_jump => AuthorityStatus::Old,
@@ -471,157 +463,6 @@ fn retired(mut authority: Authority, feature_level: u32, is_after_jump: bool) ->
         _ => return None,
     };
     authority.set_status(status);
-    authority.vacant = authority.node_id != 0
-        && status == AuthorityStatus::Old
-        && feature_level >= InheritAuthority::FEATURE_LEVEL;
+    authority.vacant = authority.node_id != 0 && status == AuthorityStatus::Old;
     Some(authority.encode_to_vec())
-}
-
-fn decode<M: Message + Default>(table: Table, value: &[u8]) -> Result<M, StoreError> {
-    crate::view::decode(table, value)
-}
-
-/// Contents of the store of a node that lost its quorum.
-#[derive(Clone, Debug)]
-pub struct StoreSummary {
-    /// The cluster at `applied`.
-    pub cluster: Cluster,
-    /// Members at `applied`.
-    pub members: Vec<Member>,
-    /// Its own authorities at `applied`.
-    pub authorities: Vec<Authority>,
-    /// The rest of its trust bundle at `applied`.
-    pub bundle_authorities: Vec<BundleAuthority>,
-    /// Last applied log entry.
-    pub applied: u64,
-    /// Last log entry on disk. Those after `applied` may or may not have been acknowledged.
-    pub last: u64,
-}
-
-/// Reads the store of a node that is not running.
-///
-/// # Errors
-/// A store that cannot be read, or that never had a cluster.
-pub fn survivor(store: &dyn Store, snapshots: &Snapshots) -> Result<StoreSummary, StoreError> {
-    let (directory, applied) = match newer_snapshot(store, snapshots)? {
-        Some((file, index)) => {
-            let mut directory = crate::Directory::default();
-            file.read(|_, rows| directory.absorb(&rows))?;
-            (directory, index)
-        }
-        None => {
-            let (directory, applied, _) = load(store, current_column(store)?)?;
-            (directory, applied.map_or(0, |id| id.index))
-        }
-    };
-    let cluster = directory.cluster().clone();
-    if cluster.id.is_empty() {
-        return Err(StoreError::corrupt(
-            "the store holds no cluster: the command that founds it was never applied here",
-        ));
-    }
-    let last = store.last(Column::Log)?;
-    let last = last
-        .map(|(_, bytes)| codec::decode_log_entry(&bytes))
-        .transpose()?
-        .map_or(applied, |entry| entry.log_id.index.max(applied));
-    Ok(StoreSummary {
-        cluster,
-        members: directory.members().map(|m| (**m).clone()).collect(),
-        authorities: AuthorityKind::ALL
-            .into_iter()
-            .flat_map(|kind| directory.authorities_of(kind))
-            .map(|a| (**a).clone())
-            .collect(),
-        bundle_authorities: directory
-            .federation()
-            .authorities()
-            .map(|a| (**a).clone())
-            .collect(),
-        applied,
-        last,
-    })
-}
-
-/// The newest snapshot, if it is ahead of the tables. That happens if the node crashes between
-/// receiving and installing it.
-fn newer_snapshot(
-    store: &dyn Store,
-    snapshots: &Snapshots,
-) -> Result<Option<(SnapshotFile, u64)>, StoreError> {
-    let column = current_column(store)?;
-    let applied = store.get(column, &Table::Meta.key(meta::APPLIED))?;
-    let applied = applied.map(|b| codec::decode_log_id(&b)).transpose()?;
-    let current = snapshots
-        .current()
-        .map_err(|e| StoreError::corrupt(format!("snapshot directory: {e}")))?;
-    let Some(file) = current else {
-        return Ok(None);
-    };
-    let header: Header = file.check()?;
-    if header.applied.is_empty() {
-        return Ok(None);
-    }
-    let position = codec::decode_log_id(&header.applied)?;
-    Ok((Some(position) > applied).then_some((file, position.index)))
-}
-
-/// Copies the state of `from`, which is not changed, into the new store `into`, and applies all
-/// later log entries of `from` there, committed or not: some of them may have been acknowledged.
-///
-/// # Errors
-/// A store that cannot be read or written; a log with a hole.
-pub async fn replay(
-    from: &dyn Store,
-    from_snapshots: &Snapshots,
-    into: Arc<dyn Store>,
-    into_snapshots: Snapshots,
-) -> Result<(), io::Error> {
-    copy(from, from_snapshots, &*into)?;
-    let (mut machine, registry): (StateMachine, Registry) =
-        StateMachine::open(into, into_snapshots)?;
-    let mut next = registry.applied_index() + 1;
-    loop {
-        let rows = from.scan(Column::Log, &next.to_be_bytes(), None, REPLAY_ENTRIES)?;
-        let is_last = rows.len() < REPLAY_ENTRIES;
-        let mut entries = Vec::with_capacity(rows.len());
-        for (_, bytes) in rows {
-            let entry: LogEntry = codec::decode_log_entry(&bytes)?;
-            if entry.index() != next {
-                return Err(StoreError::corrupt(format!(
-                    "the log has a gap before entry {}",
-                    entry.index()
-                ))
-                .into());
-            }
-            next += 1;
-            entries.push(Ok((entry, None)));
-        }
-        machine.apply(futures::stream::iter(entries)).await?;
-        if is_last {
-            return Ok(());
-        }
-    }
-}
-
-fn copy(from: &dyn Store, snapshots: &Snapshots, into: &dyn Store) -> Result<(), StoreError> {
-    let target = current_column(into)?;
-    let mut batch = Batch::default();
-    let mut put = |key: Vec<u8>, value: Vec<u8>| {
-        batch.put(target, key, value);
-        if batch.ops.len() >= REPLAY_ENTRIES {
-            into.write(std::mem::take(&mut batch), Durability::Buffered)?;
-        }
-        Ok(())
-    };
-    match newer_snapshot(from, snapshots)? {
-        Some((file, _)) => {
-            file.read(|_, rows| {
-                rows.into_iter()
-                    .try_for_each(|(key, value)| put(key, value.unwrap_or_default()))
-            })?;
-        }
-        None => for_each_row(from, current_column(from)?, &mut put)?,
-    }
-    into.write(batch, Durability::Buffered)
 }

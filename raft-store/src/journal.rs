@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use crate::command::{Actor, Command, Proposal};
 use crate::store::{Batch, Column, Durability, Store, StoreError};
-use crate::view::{Lookup, Table, View, Writes, meta, prefix_end};
+use crate::view::{Lookup, Table, Txn, View, Writes, meta, prefix_end};
 
 /// Key prefix of records in [`Column::Raft`]; the log index follows.
 const RECORDS: &[u8] = b"journal/";
@@ -326,6 +326,7 @@ impl Record {
         if rows.is_empty() {
             return Ok(None);
         }
+        let txn = Txn::new(base, batch, log_index, 0);
         Ok(Some(Self {
             log_index,
             time_ms: proposal.time_ms,
@@ -333,7 +334,7 @@ impl Record {
             actor: proposal.actor.clone(),
             rows,
             gap: None,
-            feature_level: crate::view::Txn::new(base, batch, log_index, 0).feature_level()?,
+            feature_level: txn.cluster()?.map_or(0, |cluster| cluster.feature_level),
         }))
     }
 }

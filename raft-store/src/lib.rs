@@ -23,6 +23,8 @@
 //! - A restore or a recovery begins an epoch: another cluster ID, one member with a new ID and key,
 //!   and all numbers far ahead of those in use before. A data directory changes from one epoch to
 //!   the next completely or not at all.
+//! - `apply` has one set of rules. A state below the last release's feature level is converted by
+//!   [`migrate`] first, and only if no other node has a replica of it.
 //! - A change and its journal record are stored in one batch. The record is removed only after its
 //!   events are synced. Consensus never waits for the audit log.
 //! - Of a command's actor, `apply` reads only the principal. It looks up that caller's sign-in and
@@ -44,8 +46,8 @@
 //!   entries, checks bans and decides trust on first use.
 //! - The record of a join token has only its SHA-256. But an agent's ID contains its token, so an
 //!   entry that names this ID, such as the alias of `token generate -spiffeID`, has the token in
-//!   clear text. The agents of an enrolment have the digest in their IDs instead, from feature
-//!   level 17 on.
+//!   clear text. The agents of an enrolment have the digest in their IDs instead, unless an
+//!   older version enrolled them.
 
 pub mod apply;
 pub mod codec;
@@ -59,6 +61,7 @@ pub mod identity_record;
 pub mod journal;
 pub mod log;
 pub mod machine;
+pub mod migrate;
 pub mod model;
 pub mod quota;
 pub mod reach;
@@ -66,6 +69,7 @@ pub mod runtime;
 pub mod snapshot;
 pub mod standing;
 pub mod store;
+pub mod survivor;
 pub mod types;
 pub mod view;
 

@@ -91,6 +91,10 @@ impl Registry {
         self.shared.applied.borrow().map_or(0, |id| id.index)
     }
 
+    pub(crate) fn store(&self) -> &dyn Store {
+        &*self.shared.store
+    }
+
     /// The leaders of the applied log.
     pub fn history(&self) -> History {
         self.shared.history().clone()
@@ -180,12 +184,11 @@ pub struct StateMachine<Rt: AsyncRuntime = crate::runtime::Runtime> {
     runtime: std::marker::PhantomData<fn() -> Rt>,
 }
 
-/// The feature level of the state in `store`. It reads no other record, so it also works on the data of
-/// a newer version.
-pub fn stored_feature_level(store: &dyn Store) -> Result<u32, StoreError> {
+/// The cluster's record in `store`; empty if it is not founded. It reads no other record, so it also works
+/// on the data of a newer version.
+pub fn stored_cluster(store: &dyn Store) -> Result<Cluster, StoreError> {
     let row = store.get(current_column(store)?, &Table::Meta.key(meta::CLUSTER))?;
-    let cluster: Cluster = decode(Table::Meta, &row.unwrap_or_default())?;
-    Ok(cluster.feature_level)
+    decode(Table::Meta, &row.unwrap_or_default())
 }
 
 /// Reads the tables in one column.
@@ -405,12 +408,20 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
         }
     }
 
-    fn stage(
-        &mut self,
-        group: &mut Group<Rt>,
-        entry: &LogEntry,
-        responder: Option<ApplyResponder<Types<Rt>>>,
-    ) -> Result<(), ApplyError> {
+    /// Index of the first log entry that is not applied.
+    pub(crate) fn next_index(&self) -> u64 {
+        self.applied.map_or(0, |id| id.index + 1)
+    }
+
+    /// Applies and stores one log entry without Raft.
+    pub(crate) fn apply_entry(&mut self, entry: &LogEntry) -> Result<Outcome, ApplyError> {
+        let mut group = self.new_group();
+        let outcome = self.stage(&mut group, entry)?;
+        self.commit(group)?;
+        Ok(outcome)
+    }
+
+    fn stage(&mut self, group: &mut Group<Rt>, entry: &LogEntry) -> Result<Outcome, ApplyError> {
         let index = entry.log_id.index;
         let mut outcome = Outcome::default();
         match &entry.payload {
@@ -450,10 +461,7 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
         self.applied = Some(entry.log_id);
         group.has_new_leader |= self.history.push(entry.log_id);
         group.entries += 1;
-        if let Some(responder) = responder {
-            group.answers.push((responder, outcome));
-        }
-        Ok(())
+        Ok(outcome)
     }
 
     /// Stores the group, then publishes it, then answers: no reader sees what a crash could undo.
@@ -553,8 +561,10 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for StateMachine<Rt> {
             if !hold_back.is_zero() && !records_checkpoints(&entry) {
                 Rt::sleep(std::mem::take(&mut hold_back)).await;
             }
-            self.stage(&mut group, &entry, responder)
-                .map_err(io::Error::other)?;
+            let outcome = self.stage(&mut group, &entry).map_err(io::Error::other)?;
+            if let Some(responder) = responder {
+                group.answers.push((responder, outcome));
+            }
             if group.entries >= APPLY_GROUP || group.writes.len() >= APPLY_ROWS {
                 self.commit(group)?;
                 group = self.new_group();

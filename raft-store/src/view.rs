@@ -13,6 +13,7 @@ mod memory;
 mod nested;
 mod revocation;
 mod set;
+mod stored;
 mod swarm;
 
 use std::cell::OnceCell;
@@ -27,6 +28,7 @@ pub use self::department::Guarded;
 pub(crate) use self::ledger::{holder_key, holder_prefix};
 pub(crate) use self::nested::child_key;
 pub(crate) use self::revocation::revocation_key;
+pub(crate) use self::stored::StoredState;
 pub(crate) use self::swarm::used_proof_key;
 use crate::feed::{Change, ChangeKind, FeedIndex};
 use crate::model::{
@@ -95,13 +97,13 @@ pub enum Table {
     SwarmQuotas = 33,
     /// [`crate::model::Revocation`] by its end and its insertion sequence, 8 bytes big-endian each.
     Revocations = 34,
-    /// Key in [`Table::Revocations`] by path. Since feature level 11.
+    /// Key in [`Table::Revocations`] by path.
     RevocationPath = 35,
-    /// No value; by minter, a zero byte, and key in [`Table::Revocations`]. Since feature level 11.
+    /// No value; by minter, a zero byte, and key in [`Table::Revocations`].
     RevocationMinter = 36,
-    /// No value; by expiry (8 bytes big-endian) and digest of a proof token. Since feature level 11.
+    /// No value; by expiry (8 bytes big-endian) and digest of a proof token.
     UsedProofs = 37,
-    /// [`Department`] by name. Since feature level 13, like the following tables.
+    /// [`Department`] by name.
     Departments = 38,
     /// [`crate::model::Binding`] by subject, department and role.
     Bindings = 39,
@@ -111,15 +113,15 @@ pub enum Table {
     ChildHealth = 41,
     /// One row: [`crate::model::Estate`].
     Estate = 42,
-    /// [`crate::model::Set`] by name. Since feature level 15, like the following table.
+    /// [`crate::model::Set`] by name.
     Sets = 43,
     /// Name of an object's set, by the key of the object's row with the byte of its table.
     SetMembers = 44,
     /// Digest of the secret → [`crate::model::Invitation`].
     Invitations = 45,
-    /// [`crate::model::Lock`] by kind, target and owner. Since feature level 20.
+    /// [`crate::model::Lock`] by kind, target and owner.
     Locks = 46,
-    /// [`crate::model::ClosedOrigin`] by origin, cause and agent. Since feature level 24.
+    /// [`crate::model::ClosedOrigin`] by origin, cause and agent.
     ClosedOrigins = 47,
 }
 
@@ -450,23 +452,17 @@ impl Txn<'_> {
         Ok(self.cluster.get_or_init(|| read).as_ref())
     }
 
-    /// Feature level: every member knows its commands and encodings.
-    pub fn feature_level(&self) -> Result<u32, StoreError> {
-        Ok(self.cluster()?.map_or(0, |cluster| cluster.feature_level))
-    }
-
-    /// Whether all members apply the rules of [`crate::command::STRICTER_RULES_LEVEL`].
-    pub(crate) fn has_stricter_rules(&self) -> Result<bool, StoreError> {
-        Ok(self.feature_level()? >= crate::command::STRICTER_RULES_LEVEL)
+    /// See [`Cluster::is_founded`].
+    pub(crate) fn is_founded(&self) -> Result<bool, StoreError> {
+        Ok(self.cluster()?.is_some_and(Cluster::is_founded))
     }
 
     /// The revision of an entry after a command has changed it as a side effect. No revision repeats after a restore.
     pub(crate) fn next_revision(&self, entry: &Entry) -> Result<i64, StoreError> {
         let next = entry.revision_number.saturating_add(1);
-        Ok(match self.cluster()? {
-            Some(cluster) if self.has_stricter_rules()? => next.max(cluster.revision_floor),
-            _ => next,
-        })
+        Ok(self
+            .cluster()?
+            .map_or(next, |cluster| next.max(cluster.revision_floor)))
     }
 
     /// Changes the cluster's record.

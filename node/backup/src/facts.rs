@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{BufReader, Read};
 
 use aws_lc_rs::digest::{SHA256, digest};
-use chancery_raft_store::epoch::StoreSummary;
+use chancery_raft_store::survivor::StoreSummary;
 use chancery_raft_store::model::{
     Authority, AuthorityKind, AuthorityStatus, BundleAuthority, Lock, Member,
 };

@@ -87,7 +87,7 @@ impl AbsentNode {
                 };
                 self.peers.report_absence(to, request, REPORT_INTERVAL)
             });
-            // A member that is down or runs an older version shows this node as unreachable.
+            // A member that is down shows this node as unreachable.
             futures::future::join_all(reports).await;
             sleep_until(next).await;
         }

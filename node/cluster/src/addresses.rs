@@ -164,15 +164,12 @@ impl MemberFinder {
         });
         let status = understood(node, answer).map_err(|e| network.rollback.inspect(e))?;
         let mut stated = status.addresses.iter().filter(|a| a.node_id == node);
-        // Older versions state none.
-        let stated = stated.next().cloned().unwrap_or_else(|| {
-            let state = self.consensus.registry().read();
-            wire::MemberAddress {
-                node_id: node,
-                boot: state.member(node).map_or(0, |member| member.boot),
-                peer_address: address.to_owned(),
-            }
-        });
+        let stated = stated
+            .next()
+            .cloned()
+            .ok_or_else(|| MemberAddressError::NoMember {
+                address: address.to_owned(),
+            })?;
         self.peers
             .note_address(node, stated.boot, &stated.peer_address);
         self.peers.learn_addresses(&status.addresses);

@@ -162,11 +162,11 @@ impl Consensus {
             return (0, Vec::new());
         }
         let now = self.clock().now_unix_ms();
-        let (level, before) = {
+        let (is_founded, before) = {
             let state = self.registry().read();
-            (state.cluster().feature_level, state.cluster().clock_ms)
+            (state.cluster().is_founded(), state.cluster().clock_ms)
         };
-        if level == 0 || before <= 0 {
+        if !is_founded || before <= 0 {
             return (now, Vec::new());
         }
         let clocks = time::clock_evidence(now.saturating_sub(before), || {
@@ -193,7 +193,6 @@ fn reports_about_another(proposal: &Proposal, from: u64) -> bool {
         Some(Command::SettleLogin(c)) => c.node_id,
         Some(Command::NoteHolders(c)) => c.node_id,
         Some(Command::ClaimQuota(c)) => c.node_id,
-        Some(Command::ReportRenewals(c)) => c.node_id,
         Some(
             Command::AttestAgent(AttestAgent {
                 holder: Some(c), ..

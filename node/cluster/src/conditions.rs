@@ -3,12 +3,10 @@
 
 use chancery_api::chancery::cluster::v1 as api;
 use chancery_conditions::catalogue::consensus::{DATA_DIR_OUTDATED, LOG_DIVERGED};
-use chancery_conditions::catalogue::members::{
-    CLOCK_WRONG, DISK_FULL, MEMBER_DOWN, NOT_ISSUING, SIGNING_LIMITED,
-};
+use chancery_conditions::catalogue::members::MEMBER_DOWN;
 use chancery_conditions::{Kind, Severity};
 
-use super::member_conditions::{CLOCK_WITHIN_MS, does_not_answer, subject};
+use super::member_conditions::{does_not_answer, subject};
 use super::report::Answers;
 use super::status::Seen;
 
@@ -34,9 +32,7 @@ pub(super) fn of_cluster(
     answers: &Answers,
     now_ms: i64,
 ) -> Vec<api::Condition> {
-    let of_members = answers
-        .iter()
-        .flat_map(|(id, seen)| of_member(*id, seen, now_ms));
+    let of_members = answers.iter().flat_map(|(id, seen)| of_member(*id, seen));
     // Also if such a member has answered another request since: its conditions are unknown.
     let silent = report.members.iter().filter(|member| !member.reachable);
     let silent = silent.map(|member| api::Condition {
@@ -89,29 +85,13 @@ fn message(kind: &Kind, cause: String, node_id: &str, since_ms: i64) -> api::Con
 }
 
 /// The conditions of another member, with times by this node's clock.
-fn of_member(id: u64, seen: &Seen, now_ms: i64) -> Vec<api::Condition> {
-    let (status, skew_ms) = (&seen.status, seen.skew_ms);
-    if status.has_conditions {
-        let conditions = status.conditions.iter().map(|condition| api::Condition {
-            since: condition.since.saturating_sub(skew_ms / 1_000),
+fn of_member(id: u64, seen: &Seen) -> Vec<api::Condition> {
+    let conditions = seen.status.conditions.iter();
+    conditions
+        .map(|condition| api::Condition {
+            since: condition.since.saturating_sub(seen.skew_ms / 1_000),
             node_ids: vec![id.to_string()],
             ..condition.clone()
-        });
-        return conditions.collect();
-    }
-    // Version 0.2.0 and older report only these.
-    let skew = (skew_ms.unsigned_abs() > CLOCK_WITHIN_MS).then(|| format!("{skew_ms} ms"));
-    let reported = [
-        (&NOT_ISSUING, "cannot issue", &status.not_ready),
-        (&DISK_FULL, "takes no writes", &status.no_room),
-        (&SIGNING_LIMITED, "is limited", &status.shortfall),
-        (&CLOCK_WRONG, "has another time", &skew.unwrap_or_default()),
-    ];
-    let reported = reported.into_iter().filter(|(_, _, why)| !why.is_empty());
-    reported
-        .map(|(kind, what, why)| {
-            let cause = format!("node {id} {what}: {why}");
-            message(kind, cause, &id.to_string(), now_ms)
         })
         .collect()
 }
@@ -139,6 +119,8 @@ fn merged(conditions: impl Iterator<Item = api::Condition>) -> Vec<api::Conditio
 
 #[cfg(test)]
 mod tests {
+    use chancery_conditions::catalogue::members::DISK_FULL;
+
     use super::*;
 
     #[test]

@@ -150,8 +150,8 @@ mod tests {
         let restarted = reports(&[(1, 9_000), (3, 8_000)], &[(2, 40)]);
         let ago = confirmed_ms_ago(3, &gone, &restarted);
         assert_eq!(ago, Some(40), "node 2 may have met it before its start");
-        let older_version = reports(&[(1, 9_000), (3, 8_000)], &[]);
-        assert_eq!(confirmed_ms_ago(3, &gone, &older_version), Some(0));
+        let without_contacts = reports(&[(1, 9_000), (3, 8_000)], &[]);
+        assert_eq!(confirmed_ms_ago(3, &gone, &without_contacts), Some(0));
     }
 
     #[test]

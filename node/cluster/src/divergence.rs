@@ -7,7 +7,6 @@
 //! stays as it is for `chancery cluster recover`.
 
 use chancery_api::chancery::peer::v1 as wire;
-use chancery_raft_store::log::LeaderStart;
 use chancery_raft_store::types::Vote;
 use chancery_raft_store::{History, Types};
 use openraft::async_runtime::WatchReceiver;
@@ -62,14 +61,7 @@ impl Consensus {
         contradicts: bool,
     ) -> Result<(), Status> {
         let guard = &self.inner.network.rollback;
-        let mut starts = convert::leader_starts_from(target);
-        // Older versions send only their own start.
-        let standing = target.and_then(|target| target.standing.as_ref());
-        starts.extend(standing.map(|standing| LeaderStart {
-            term: vote.leader_id.term,
-            node_id: vote.leader_id.node_id,
-            start_id: standing.start_id,
-        }));
+        let starts = convert::leader_starts_from(target);
         if !(contradicts || guard.has_other_start(&starts)) {
             guard.adopt_leader_starts(&starts);
             return Ok(());

@@ -58,6 +58,7 @@ mod succession;
 pub mod time;
 mod timers;
 pub mod token;
+pub mod upgrade;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -141,6 +142,7 @@ struct Inner {
     timers: Timers,
     /// Each voter's clock minus this node's boot time, in milliseconds, from its last status.
     voters_clocks: Mutex<BTreeMap<u64, i64>>,
+    supported_levels: upgrade::SupportedLevels,
     contacts: Contacts,
     regions: Regions,
 }
@@ -349,6 +351,7 @@ impl Consensus {
             role_changes,
             timers,
             voters_clocks: Mutex::default(),
+            supported_levels: upgrade::SupportedLevels::default(),
             contacts,
             regions: start.regions,
         };

@@ -8,12 +8,10 @@ use std::time::Duration;
 
 use chancery_base::environment::until_next;
 use chancery_raft_store::apply::member::VOTERS_MAX;
-use chancery_raft_store::command::{
-    ChangeMembers, Command, FEATURE_LEVEL, Proposal, RaiseFeatureLevel, RemoveMember,
-};
+use chancery_raft_store::command::{ChangeMembers, Command, Proposal, RemoveMember};
 use chancery_raft_store::model::MemberRole;
 use chancery_raft_store::types::PeerNode;
-use chancery_raft_store::{Change, ChangeKind};
+use chancery_raft_store::{Change, ChangeKind, migrate};
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
@@ -32,9 +30,6 @@ const CAUGHT_UP: u64 = 100;
 /// Time limit of a step; then it is planned again. A proposal from an earlier term of this leader
 /// may never get an answer.
 const STEP_LIMIT: Duration = Duration::from_secs(5);
-/// All members must have supported a feature level for this long before it is committed. Until then
-/// an upgrade can be rolled back.
-const LEVEL_OFFERED_FOR: Duration = Duration::from_secs(600);
 /// How long membership changes wait for a new member's snapshot.
 const SNAPSHOT_LIMIT: Duration = Duration::from_secs(60);
 /// A new member applies a shorter log in about a second, so no snapshot is taken for it.
@@ -263,7 +258,7 @@ impl Consensus {
             }
             let mut changes = self.registry().subscribe_to_cluster();
             self.yield_to_a_better_clock().await;
-            self.raise_feature_level(&members, &mut offered_since).await;
+            self.raise_feature_level(&mut offered_since).await;
             let input = self.plan_input(&members);
             let Some(step) = plan(&input) else {
                 if input.is_settled() {
@@ -293,7 +288,8 @@ impl Consensus {
         }
     }
 
-    /// Takes a snapshot if the log since the last one is large, which would be slow to apply.
+    /// Takes a snapshot if the log since the last one is large, which would be slow to apply, or if the new
+    /// member would receive something from a feature level that it cannot apply.
     async fn snapshot_for_new_member(&self) -> Result<(), Box<dyn std::error::Error>> {
         let raft = &self.inner.raft;
         let covered = || raft.metrics().borrow_watched().snapshot;
@@ -301,13 +297,14 @@ impl Consensus {
         let from = before.map_or(0, |id| id.index + 1);
         let registry = self.registry().clone();
         let snapshots = self.inner.snapshots.clone();
-        let is_large = super::server::beside("log-size", move || -> std::io::Result<bool> {
+        let is_needed = super::server::beside("log-size", move || -> std::io::Result<bool> {
             let file = snapshots.current()?.map(|file| file.path().metadata());
             let bytes = file.transpose()?.map_or(0, |file| file.len());
             // A byte of the log takes about as long to apply as 8 of a snapshot take to write.
-            Ok(registry.log_exceeds(from, LOG_BYTES_MIN.max(bytes / 8))?)
+            Ok(registry.log_exceeds(from, LOG_BYTES_MIN.max(bytes / 8))?
+                || migrate::sends_older_history(&registry, &snapshots)?)
         });
-        if !is_large.await?? {
+        if !is_needed.await?? {
             return Ok(());
         }
         tracing::info!("taking a snapshot for a new member");
@@ -352,7 +349,7 @@ impl Consensus {
     }
 
     /// Writes a decision of the leader. If the write is lost, the decision is planned again.
-    async fn record(&self, command: Command) -> Result<(), String> {
+    pub(super) async fn record(&self, command: Command) -> Result<(), String> {
         let proposal = Proposal::new(Some(self.next_request()), command);
         let outcome = self.write_here(proposal).await;
         match outcome.map_err(|e| e.to_string())? {
@@ -361,25 +358,6 @@ impl Consensus {
                 .map(drop)
                 .map_err(|refusal| format!("refused: {refusal:?}")),
             _ => Err("leadership moved".into()),
-        }
-    }
-
-    /// Commits the next feature level when all members have supported it for long enough.
-    async fn raise_feature_level(&self, members: &Members, since: &mut Option<Duration>) {
-        let committed = self.registry().read().cluster().feature_level;
-        let next = committed + 1;
-        if next > FEATURE_LEVEL || !members.all_offer(next) {
-            *since = None;
-            return;
-        }
-        let now = self.clock().boottime();
-        if now.saturating_sub(*since.get_or_insert(now)) < level_offered_for() {
-            return;
-        }
-        let raise = RaiseFeatureLevel { level: next };
-        match self.record(Command::RaiseFeatureLevel(raise)).await {
-            Ok(()) => tracing::info!(level = next, "feature level raised"),
-            Err(error) => tracing::debug!(level = next, %error, "feature level not raised"),
         }
     }
 
@@ -447,19 +425,6 @@ async fn member_changed(changes: &mut broadcast::Receiver<Change>) {
             Err(RecvError::Closed) => std::future::pending().await,
         }
     }
-}
-
-#[cfg(not(feature = "faults"))]
-fn level_offered_for() -> Duration {
-    LEVEL_OFFERED_FOR
-}
-
-/// Tests shorten it by an environment variable.
-#[cfg(feature = "faults")]
-fn level_offered_for() -> Duration {
-    let ms = std::env::var("CHANCERY_FAULT_LEVEL_OFFERED_MS").ok();
-    ms.and_then(|v| v.parse().ok())
-        .map_or(LEVEL_OFFERED_FOR, Duration::from_millis)
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use super::group_commit::{self, Grouping, is_of_host};
 use super::peer_health::WRITE_MAX;
 use super::peers::PeerError;
 use super::pieces::transfer_time;
+use super::upgrade::UnfinishedUpgrade;
 use super::{Consensus, Leadership};
 
 /// How long a write waits for an election if a leader was known shortly before.
@@ -35,7 +36,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
     /// There is no leader, and none was elected in time. The proposal is not in the log.
-    // A command line up to 0.4.0 repeats a write on another node only if its error ends with these three words.
     #[error("no leader is known; nothing was written")]
     NoLeader,
     /// The deadline passed before the proposal was sent, or the queue is full.
@@ -47,17 +47,9 @@ pub enum ProposeError {
     /// The disks of the nodes do not have enough free space.
     #[error("nothing was written, because disk space is low: {0}")]
     NoRoom(String),
-    /// A member runs a version that does not know the command.
-    #[error(
-        "this needs feature level {needs}, the cluster is at {committed}: every member must run a version that \
-         offers it, for ten minutes without a break"
-    )]
-    Level {
-        /// Feature level that the command needs.
-        needs: u32,
-        /// Current feature level of the cluster.
-        committed: u32,
-    },
+    /// The cluster's feature level is too low for the command.
+    #[error("nothing was written, because this needs a completed upgrade: {0}")]
+    Level(UnfinishedUpgrade),
     /// The Raft core of this node has stopped.
     #[error("this node's consensus has stopped: {0}")]
     Stopped(String),
@@ -193,10 +185,10 @@ impl Proposer {
         command: Command,
         deadline: Instant,
     ) -> Result<(Outcome, u64), ProposeError> {
-        let needs = command.feature_level();
-        let committed = self.consensus.registry().read().cluster().feature_level;
-        if needs > committed {
-            return Err(ProposeError::Level { needs, committed });
+        if let Some(needs) = command.feature_level() {
+            self.consensus
+                .check_feature_level(needs)
+                .map_err(ProposeError::Level)?;
         }
         let proposal = Proposal {
             actor,

@@ -3,8 +3,7 @@
 //!
 //! Every call between peers says how far the sender's log and vote are on its disk, and the most
 //! that the sender has seen of the called node. So peers refuse a node that was rolled back, and it
-//! learns the reason before it votes or appends log entries. Calls from versions that send neither
-//! are not checked.
+//! learns the reason before it votes or appends log entries.
 
 use std::sync::Arc;
 
@@ -230,10 +229,15 @@ impl RollbackGuard {
     }
 
     fn rolled_back(&self, by: u64, missing: &str) {
-        self.set_ended(Ended::RolledBack(format!(
+        self.must_copy_state(format!(
             "node {by} has seen a newer state of this node ({missing}): this node's data directory is an older copy, so \
              it must copy the state of the other nodes before it votes again"
-        )));
+        ));
+    }
+
+    /// Ends consensus on this node, which copies the state of another member before it starts again.
+    pub(super) fn must_copy_state(&self, why: String) {
+        self.set_ended(Ended::RolledBack(why));
     }
 
     /// Requests the end of this process. The first reason counts.

@@ -257,6 +257,7 @@ impl RaftService for PeerServer {
         let arrived = Instant::now();
         let target = request.get_ref().target.as_ref();
         self.consensus.check_append(&rpc, target).await?;
+        self.consensus.check_level_of_log(&rpc.entries)?;
         let answer = self
             .consensus
             .inner
@@ -330,6 +331,9 @@ impl RaftService for PeerServer {
         .await?;
         self.consensus
             .check_snapshot(&vote, first.target.as_ref(), &snapshot)
+            .await?;
+        self.consensus
+            .check_level_of_snapshot(&snapshot.snapshot)
             .await?;
         let received = first.total_bytes;
         let answer = self

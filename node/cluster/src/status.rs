@@ -142,6 +142,9 @@ impl Members {
             // Called often, so that removals are noticed early.
             self.left_within(Duration::ZERO);
             self.consensus.note_clocks(self.clocks(&others));
+            let level = |id: &u64| Some((*id, self.seen_lately(*id)?.status.feature_level));
+            self.consensus
+                .note_supported_levels(others.iter().filter_map(level).collect());
             if let Some(offset) = self.consensus.clock_offset_ms() {
                 chancery_telemetry::clock_offset(offset);
             }
@@ -396,14 +399,6 @@ impl Members {
             .filter(|(_, since)| *since <= limit)
             .map(|(id, _)| id)
             .collect()
-    }
-
-    /// Whether every member answers and supports this feature level.
-    pub(super) fn all_offer(&self, level: u32) -> bool {
-        self.others().iter().all(|id| {
-            self.seen_lately(*id)
-                .is_some_and(|s| s.status.feature_level >= level)
-        })
     }
 
     /// The latest status of the other members that answer.

@@ -19,8 +19,6 @@ use super::parts::Parts;
 const FOUND_PAUSE: Duration = Duration::from_millis(50);
 /// Pause between attempts while the leader is unreachable.
 const ANNOUNCE_PAUSE: Duration = Duration::from_secs(1);
-/// Interval at which a node looks whether the cluster's feature level was raised.
-const LEVEL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Founds the cluster, unless the identity record says that it is founded. If a start is
 /// interrupted before the command is applied, the next start repeats it.
@@ -102,10 +100,6 @@ async fn record_address(state: &StateHandle, start: AnnounceMember, own: String)
     let is_recorded = |member: &Arc<Member>| member.peer_address == own;
     if state.local().member(start.node_id).is_none_or(is_recorded) {
         return;
-    }
-    // During an upgrade the cluster does not know the field yet.
-    while state.local().cluster().feature_level < AnnounceMember::WITH_PEER_ADDRESS_LEVEL {
-        tokio::time::sleep(LEVEL_PAUSE).await;
     }
     let with_address = AnnounceMember {
         peer_address: own,

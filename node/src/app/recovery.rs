@@ -74,9 +74,7 @@ pub(super) async fn replace_cluster(
     admin_port.formed();
     let kept_in = match next {
         Next::Begin => {
-            let renewed = begin(config, recovery, Arc::clone(lock))
-                .await
-                .context("[recovery]")?;
+            let renewed = begin(config, recovery, Arc::clone(lock)).context("[recovery]")?;
             for line in renewed.replay.to_string().lines() {
                 tracing::warn!("[recovery] {}", line.trim_start_matches("warning: "));
             }
@@ -96,7 +94,7 @@ pub(super) async fn replace_cluster(
 }
 
 /// Makes this node the first one of the new cluster.
-async fn begin(
+fn begin(
     config: &Config,
     recovery: &Recovery,
     lock: Arc<LockedDataDir>,
@@ -121,5 +119,5 @@ async fn begin(
              recovery.short_store to recover without it"
         );
     }
-    Ok(survivor.run(config, &flags, BY.to_owned()).await?)
+    Ok(survivor.run(config, &flags, BY.to_owned())?)
 }

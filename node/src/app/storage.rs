@@ -13,7 +13,7 @@ use chancery_cluster::formation::VERSION;
 use chancery_raft_store::command::FEATURE_LEVEL;
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::journal::Journal;
-use chancery_raft_store::machine::stored_feature_level;
+use chancery_raft_store::machine::stored_cluster;
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::Store;
 use chancery_raft_store::store::rocks::RocksStore;
@@ -60,10 +60,9 @@ impl OpenStorage {
         let stall_limit = (config.raft.election().1 * 2).max(STALL_LIMIT_MIN);
         let disk = Disk::new(data_dir, margin, stall_limit);
         host.service_manager.status("Opening the replicated state");
-        let store = open_store(data_dir, &mut node.record, disk.gate())?;
+        let store = open_or_create_store(data_dir, &mut node.record, disk.gate())?;
         check_feature_level(&*store)?;
-        let snapshots = Snapshots::open(&data_dir.join("snapshots"));
-        let snapshots = snapshots.context("cannot open the snapshot directory")?;
+        let snapshots = open_snapshots(data_dir)?;
         let mut storage = Storage::open(Arc::clone(&store), snapshots, data_dir, &node.owner())?;
         check_owner(&storage, node)?;
         let journal = storage.machine.keep_journal()?;
@@ -113,14 +112,10 @@ impl OpenStorage {
     }
 }
 
-fn open_store(
-    data_dir: &Path,
-    record: &mut IdentityRecord,
-    gate: &Gate,
-) -> anyhow::Result<Arc<dyn Store>> {
+/// Opens the existing store of a data directory.
+pub(crate) fn open_store(data_dir: &Path) -> anyhow::Result<RocksStore> {
     let path = store_path(data_dir);
-    let store = if record.store_made {
-        RocksStore::open(&path).map_err(|error| {
+    RocksStore::open(&path).map_err(|error| {
             anyhow!(
                 "cannot open the store {}: {error}; if its files are damaged or missing, set the data directory {} \
                  aside with `chancery cluster rejoin -yes` and let the node join again under a new id \
@@ -128,7 +123,21 @@ fn open_store(
                 path.display(),
                 data_dir.display()
             )
-        })?
+        })
+}
+
+pub(crate) fn open_snapshots(data_dir: &Path) -> anyhow::Result<Snapshots> {
+    Snapshots::open(&data_dir.join("snapshots")).context("cannot open the snapshot directory")
+}
+
+fn open_or_create_store(
+    data_dir: &Path,
+    record: &mut IdentityRecord,
+    gate: &Gate,
+) -> anyhow::Result<Arc<dyn Store>> {
+    let path = store_path(data_dir);
+    let store = if record.store_made {
+        open_store(data_dir)?
     } else {
         // A crash may have left a store; nothing in it was acknowledged.
         if path.exists() {
@@ -168,7 +177,7 @@ fn check_owner(storage: &Storage, node: &Node) -> anyhow::Result<()> {
 /// tables that it would take for damage.
 fn check_feature_level(store: &dyn Store) -> anyhow::Result<()> {
     // Opening the state reports a record that cannot be read, with what to do about it.
-    let level = stored_feature_level(store).unwrap_or_default();
+    let level = stored_cluster(store).unwrap_or_default().feature_level;
     if level > FEATURE_LEVEL {
         bail!(
             "the cluster is at feature level {level}, but version {VERSION} supports only up to {FEATURE_LEVEL}: start \

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use chancery_raft_store::identity_record::IdentityRecord;
-use chancery_raft_store::model::PastEpoch;
 
 use super::BackupError;
 use crate::app::LockedDataDir;
@@ -36,6 +35,8 @@ const SET_ASIDE: &str = "set-aside";
 /// Prefix of the folders with earlier states. In a new state, a file of this name has the name of
 /// the folder for the old one.
 const OLD_STATE: &str = "before-";
+/// An empty file in a new state that replaces only the items that it has itself.
+const KEEP_OTHERS: &str = "epoch.keep";
 
 /// A data directory that this process has locked.
 pub(super) struct DataDir {
@@ -51,6 +52,11 @@ pub(super) struct StagedState {
 impl StagedState {
     pub(super) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Lets the exchange leave the node's files in place, unless the new state has one of the same name.
+    pub(super) fn keep_other_files(&self) -> Result<(), BackupError> {
+        fs::write(self.path.join(KEEP_OTHERS), "").map_err(failed("cannot write", &self.path))
     }
 }
 
@@ -180,13 +186,14 @@ impl DataDir {
     }
 
     /// Exchanges the state for a complete new one. Returns where the old one is now, if there was
-    /// one.
+    /// one. That folder is named after `now_ms` and the old state's cluster.
     pub(super) fn exchange(
         &self,
         staged: StagedState,
-        past: &PastEpoch,
+        now_ms: i64,
+        cluster_id: &str,
     ) -> Result<Option<PathBuf>, BackupError> {
-        let name = format!("{OLD_STATE}{}-{}", past.ended_at_ms, past.cluster_id);
+        let name = format!("{OLD_STATE}{now_ms}-{cluster_id}");
         let old_state = self.dir.join(&name);
         fs::write(staged.path.join(OLD_STATE), name)
             .map_err(failed("cannot write", &staged.path))?;
@@ -212,7 +219,10 @@ impl DataDir {
 pub fn complete_exchange(dir: &Path) -> Result<(), BackupError> {
     let (moving_out, moving_in) = (dir.join(MOVING_OUT), dir.join(MOVING_IN));
     if moving_out.exists() {
-        let old = items(dir)?;
+        let mut old = items(dir)?;
+        if moving_out.join(KEEP_OTHERS).exists() {
+            old.retain(|name| moving_out.join(name).exists());
+        }
         if !old.is_empty() {
             let note = moving_out.join(OLD_STATE);
             let name = fs::read_to_string(&note).map_err(failed("cannot read", &note))?;
@@ -232,7 +242,7 @@ pub fn complete_exchange(dir: &Path) -> Result<(), BackupError> {
     let identity = IdentityRecord::path(&moving_in);
     for name in names(&moving_in)? {
         let item = moving_in.join(&name);
-        if name != OLD_STATE && item != identity {
+        if name != OLD_STATE && name != KEEP_OTHERS && item != identity {
             rename(&item, &dir.join(&name))?;
         }
     }

@@ -7,13 +7,15 @@
 //! Both apply the later locks, bans, suspensions and revocations that audit logs have (`replay`).
 //!
 //! The state in the data directory is replaced completely or not at all, even if the process
-//! crashes (`exchange`). The old state is kept.
+//! crashes (`exchange`). The old state is kept. The same holds when a server migrates the state of an
+//! older version (`migration`).
 
 mod error;
 mod exchange;
 mod full;
 mod input;
 pub(crate) mod key_files;
+mod migration;
 mod recovery;
 mod replay;
 mod server_svids;
@@ -44,6 +46,7 @@ pub use self::exchange::complete_exchange;
 use self::exchange::{DataDir, SNAPSHOTS, STORE, StagedState, step};
 pub(crate) use self::full::FullBackup;
 pub use self::input::{Depth, Input};
+pub(crate) use self::migration::migrate_older_state;
 pub use self::recovery::Recovery;
 pub use self::replay::ReplayReport;
 pub(crate) use self::replay::{NEW_ROOT, Replay};
@@ -257,7 +260,7 @@ fn install(
     Folder::of(&data_dir.dir)
         .pass_key_to(&begun.cluster_id)
         .map_err(BackupError::DataDir)?;
-    let aside = data_dir.exchange(staged, &begun.past)?;
+    let aside = data_dir.exchange(staged, begun.past.ended_at_ms, &begun.past.cluster_id)?;
     Ok(Renewed {
         begun,
         aside,

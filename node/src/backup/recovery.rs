@@ -8,13 +8,16 @@ use std::sync::Arc;
 use chancery_audit::replay::Baseline;
 use chancery_backup::Facts;
 use chancery_commands::ReplayFlags;
-use chancery_raft_store::epoch::{StoreSummary, begin_from_replay, replay, survivor};
+use chancery_raft_store::epoch::begin_from_replay;
 use chancery_raft_store::high_water::{HighWater, HighWaterError, Owner, shortfall};
 use chancery_raft_store::identity_record::IdentityRecord;
+use chancery_raft_store::log;
 use chancery_raft_store::model::{EpochEnd, MemberRole};
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::Store;
 use chancery_raft_store::store::rocks::RocksStore;
+use chancery_raft_store::survivor::{StoreSummary, replay, survivor};
+use chancery_raft_store::types::LogId;
 use chancery_server_config::Config;
 use chancery_transport::PeerKey;
 
@@ -28,6 +31,8 @@ pub struct Recovery {
     data_dir: DataDir,
     record: IdentityRecord,
     survivor: StoreSummary,
+    /// Id of the last log entry on disk.
+    log_end: Option<LogId>,
     /// What the store has lost.
     short: Option<String>,
 }
@@ -98,10 +103,12 @@ impl Recovery {
             )));
         }
         let short = lost_data(dir, &record, &store)?;
+        let found = log::found(&store, None).map_err(BackupError::of_store("the store"))?;
         Ok(Self {
             data_dir,
             record,
             survivor,
+            log_end: found.position.last,
             short,
         })
     }
@@ -116,6 +123,13 @@ impl Recovery {
         &self.survivor
     }
 
+    /// The end of its log as `TERM.LEADER.INDEX`. Of all members, the one with the highest position has every
+    /// acknowledged write. The index alone does not show that: a deposed leader may have the longest log.
+    pub fn log_position(&self) -> Option<String> {
+        let LogId { leader_id, index } = self.log_end?;
+        Some(format!("{}.{}.{index}", leader_id.term, leader_id.node_id))
+    }
+
     /// Id of the surviving node.
     pub fn node_id(&self) -> u64 {
         self.record.node_id
@@ -125,7 +139,7 @@ impl Recovery {
     ///
     /// # Errors
     /// [`BackupError`]; the old state is unchanged.
-    pub async fn run(
+    pub fn run(
         self,
         config: &Config,
         flags: &ReplayFlags,
@@ -141,7 +155,7 @@ impl Recovery {
             last: survivor.last,
             at_ms: survivor.cluster.clock_ms,
         };
-        let later = Replay::read(config, flags, baseline, Facts::of_survivor(survivor))?;
+        let mut later = Replay::read(config, flags, baseline, Facts::of_survivor(survivor))?;
         let mut beginning = beginning(config, &key, EpochEnd::Recovered, None, by);
         beginning.withdrawals = later.withdrawals();
         let staged = self.data_dir.stage()?;
@@ -149,8 +163,7 @@ impl Recovery {
             let (old, old_snapshots) = old_store(&config.data_dir)?;
             let (store, snapshots) = new_store(&staged)?;
             let store: Arc<dyn Store> = Arc::new(store);
-            replay(&old, &old_snapshots, Arc::clone(&store), snapshots.clone())
-                .await
+            later.uncertain = replay(&old, &old_snapshots, &store, &snapshots)
                 .map_err(BackupError::of_store("the log cannot be applied"))?;
             step();
             begin_from_replay(&*store, &snapshots, &beginning)
@@ -161,7 +174,7 @@ impl Recovery {
 }
 
 /// What the store lacks by the high-water mark in `dir`.
-fn lost_data(
+pub(super) fn lost_data(
     dir: &Path,
     record: &IdentityRecord,
     store: &RocksStore,
@@ -180,8 +193,8 @@ fn lost_data(
     if let Err(wrong) = mark.check_identity(&next, dir) {
         return Ok(Some(wrong.to_string()));
     }
-    let found = chancery_raft_store::log::found(store, mark.position.last)
-        .map_err(BackupError::of_store("the store"))?;
+    let found =
+        log::found(store, mark.position.last).map_err(BackupError::of_store("the store"))?;
     Ok(shortfall(&mark, &found, &next))
 }
 

@@ -12,6 +12,7 @@ use chancery_base::environment;
 use chancery_commands::ReplayFlags;
 use chancery_explain::shell_word;
 use chancery_raft_store::apply::{Withdrawal, WithdrawalResult};
+use chancery_raft_store::migrate::UncertainEntry;
 use chancery_raft_store::model::LockKind;
 use chancery_raft_store::snapshot::Survey;
 use chancery_server_config::Config;
@@ -39,6 +40,8 @@ pub(crate) struct Replay {
     pub(crate) facts: Facts,
     /// The state had an authority that could sign under its own root, and the replay leaves none.
     pub(crate) leaves_no_root: bool,
+    /// Of a recovery that has migrated an older state.
+    pub(super) uncertain: Vec<UncertainEntry>,
 }
 
 /// The result of a replay. Members of its JSON object may be added, never renamed.
@@ -50,6 +53,7 @@ pub struct ReplayReport {
     pub(crate) commands_to_repeat: Vec<String>,
     periods_without_log: Vec<PeriodReport>,
     problems: Vec<String>,
+    uncertain_log_entries: Vec<String>,
     pub(crate) leaves_no_root: bool,
 }
 
@@ -112,7 +116,7 @@ impl Replay {
             .any(|authority| !authority.has_upstream_root());
         for withdrawal in later.withdrawals() {
             for authority in &mut facts.authorities {
-                withdrawal.apply_to_authority(authority, baseline.cluster.feature_level);
+                withdrawal.apply_to_authority(authority);
             }
         }
         let leaves_no_root = had_root && facts.signing_authorities(now).next().is_none();
@@ -121,6 +125,7 @@ impl Replay {
             is_skipped: flags.skip_replay,
             facts,
             leaves_no_root,
+            uncertain: Vec::new(),
         })
     }
 
@@ -145,10 +150,6 @@ impl Replay {
                 change.withdrawal.as_ref().and_then(|_| remaining.next()),
             )
         }));
-        let mut problems = self.later.problems.clone();
-        if results.contains(&WithdrawalResult::Unsupported) {
-            problems.push("some of its changes need a higher feature level than the backup has; repeat them after the level has risen".into());
-        }
         ReplayReport {
             skipped: self.is_skipped,
             applied,
@@ -157,7 +158,8 @@ impl Replay {
                 from: rfc3339(gap.from.seconds()),
                 to: gap.to.map(|to| rfc3339(to.seconds())),
             })),
-            problems,
+            problems: self.later.problems.clone(),
+            uncertain_log_entries: self.uncertain.iter().map(ToString::to_string).collect(),
             leaves_no_root: self.leaves_no_root,
         }
     }
@@ -187,6 +189,7 @@ impl ReplayReport {
             undone_count = self.commands_to_repeat.len(),
             periods_without_log = %serde_json::json!(self.periods_without_log),
             problems = %first(&self.problems),
+            uncertain_log_entries = %first(&self.uncertain_log_entries),
         );
     }
 }
@@ -212,6 +215,14 @@ impl fmt::Display for ReplayReport {
         }
         for problem in &self.problems {
             writeln!(f, "warning: audit log: {problem}")?;
+        }
+        if !self.uncertain_log_entries.is_empty() {
+            writeln!(
+                f,
+                "warning: the last log entries were applied by this version's rules. Check these changes, and repeat or \
+                 undo them:\n  {}",
+                self.uncertain_log_entries.join("\n  ")
+            )?;
         }
         if !self.commands_to_repeat.is_empty() {
             writeln!(

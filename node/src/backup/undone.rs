@@ -111,12 +111,7 @@ impl ObjectHistory {
         let is_deleted = self.last.after.is_null();
         let is_set = |flag: &str| values[flag] == true && self.restored[flag] != true;
         Some(match self.last.object.as_str() {
-            _ if self
-                .result
-                .is_some_and(|result| result != WithdrawalResult::Unsupported) =>
-            {
-                return None;
-            }
+            _ if self.result.is_some() => return None,
             // The parent sends its locks again.
             "lock" if values["owner"] == "parent" => return None,
             // A host that the cluster does not know cannot be locked, but it could attest again.

@@ -4,9 +4,11 @@ use std::fmt::Write as _;
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use chancery_admin_client::{Host, text};
 use chancery_commands::ClusterRecover;
+use chancery_raft_store::command::OLDEST_LEVEL;
+use chancery_raft_store::migrate;
 use chancery_server_config::Config;
 
 use super::backup::print_renewed;
@@ -31,10 +33,7 @@ pub(super) fn run(verb: &ClusterRecover, host: &mut Host<'_>) -> anyhow::Result<
         }
         .into());
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .context("cannot start the runtime")?;
-    let renewed = runtime.block_on(recovery.run(&config, &verb.replay, operator(host)))?;
+    let renewed = recovery.run(&config, &verb.replay, operator(host))?;
     print_renewed(&renewed, &config, verb.output, host)
 }
 
@@ -65,6 +64,20 @@ fn plan(recovery: &Recovery, config: &Config, now_unix_s: i64) -> String {
              acknowledged or not.",
             survivor.applied + 1,
             survivor.last
+        );
+    }
+    if let Some(position) = recovery.log_position().filter(|_| !others.is_empty()) {
+        let _ = writeln!(
+            page,
+            "- Its log position is {position}. If other nodes have survived too, recover the one with the highest \
+             position; compare the numbers from left to right."
+        );
+    }
+    if migrate::is_older(&survivor.cluster) {
+        let _ = writeln!(
+            page,
+            "- The state is migrated from feature level {} to {OLDEST_LEVEL}.",
+            survivor.cluster.feature_level
         );
     }
     if let Some(short) = recovery.short() {

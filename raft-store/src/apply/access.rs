@@ -48,7 +48,7 @@ pub(super) fn bind(txn: &mut Txn<'_>, binding: &Binding) -> Ruling {
 }
 
 pub(super) fn unbind(txn: &mut Txn<'_>, binding: &Binding) -> Ruling {
-    if binding.subject.starts_with(Invitation::SUBJECT_PREFIX) && txn.has_stricter_rules()? {
+    if binding.subject.starts_with(Invitation::SUBJECT_PREFIX) {
         return unbind_invited(txn, binding);
     }
     if !txn.bindings_of(&binding.subject)?.contains(binding) {

@@ -94,10 +94,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         return Ok(Err(Refusal::Malformed));
     }
     let (mut department, mut return_within) = (String::new(), None);
-    let mut origin = match origin::is_recorded(txn)? {
-        true => command.origin.clone(),
-        false => None,
-    };
+    let mut origin = command.origin.clone();
     if !command.token_sha256.is_empty() {
         let Some(token) = txn.join_token(&command.token_sha256)? else {
             return repeat(txn, command);
@@ -162,10 +159,8 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
 /// may have sent the call to two nodes and uses the response that arrives first.
 fn repeat(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     let now = txn.now();
-    let level = txn.feature_level()?;
-    let may_repeat = |agent: &Agent| {
-        !command.is_key_unproven && agent.allows_repeat(&command.key_sha256, now, level)
-    };
+    let may_repeat =
+        |agent: &Agent| !command.is_key_unproven && agent.allows_repeat(&command.key_sha256, now);
     let Some(mut agent) = txn.agent(&command.path)?.filter(may_repeat) else {
         return Ok(Err(Refusal::TokenUnknown));
     };

@@ -16,9 +16,6 @@ use crate::model::{
 use crate::store::StoreError;
 use crate::view::Txn;
 
-/// Feature level from which on the authorities of a removed member are retired.
-const RETIRES_REMOVED_LEVEL: u32 = 11;
-
 pub(super) fn begin_key(txn: &mut Txn<'_>, command: &BeginKey) -> Ruling {
     let seen = txn.intent(&command.slot)?.unwrap_or_default();
     if seen.node_id != 0 || seen.request.is_some() || command.epoch != seen.epoch + 1 {
@@ -295,10 +292,7 @@ pub(super) fn inherit(txn: &mut Txn<'_>, command: &InheritAuthority) -> Ruling {
 
 /// Retires the authorities of nodes that are no longer members. An active one becomes old, so that
 /// it can be tainted and revoked. A prepared one has signed nothing and leaves the bundle.
-pub(super) fn retire_of_removed(txn: &mut Txn<'_>) -> Result<(), StoreError> {
-    if txn.feature_level()? < RETIRES_REMOVED_LEVEL {
-        return Ok(());
-    }
+pub(crate) fn retire_of_removed(txn: &mut Txn<'_>) -> Result<(), StoreError> {
     let mut left_bundle = false;
     for kind in AuthorityKind::ALL {
         for mut authority in txn.authorities(kind.into())? {

@@ -6,20 +6,17 @@
 //! number of the bundle grows by one with each command that changes the bundle.
 
 use super::{Ruling, child};
-use crate::command::{
-    AppendBundle, AuthorityName, ORIGINS_LEVEL, Outcome, PruneBundle, Refusal, SyncUpstream,
-};
+use crate::command::{AppendBundle, AuthorityName, Outcome, PruneBundle, Refusal};
 use crate::model::{Authority, AuthorityKind, BundleAuthority, BundleBounds};
 use crate::store::StoreError;
 use crate::view::Txn;
 
 /// Appends all or none. Authorities that the bundle already has stay as they are, tainted or not.
 pub(super) fn append(txn: &mut Txn<'_>, command: &AppendBundle) -> Ruling {
-    let level = txn.feature_level()?;
     let mut stored = txn.bundle_authorities()?;
     let bounds = match txn.cluster()? {
         Some(cluster) => BundleBounds::of(cluster, stored.iter()),
-        None => BundleBounds::at(level),
+        None => BundleBounds::TOPMOST,
     };
     // The upstream's bundle has limits of its own.
     stored.retain(|known| !known.upstream);
@@ -30,15 +27,13 @@ pub(super) fn append(txn: &mut Txn<'_>, command: &AppendBundle) -> Ruling {
         };
         match presence(txn, kind, draft)? {
             Presence::Present => {
-                if level >= SyncUpstream::FEATURE_LEVEL {
-                    adopt(txn, draft)?;
-                }
+                adopt(txn, draft)?;
                 continue;
             }
             Presence::IdTaken => return Ok(Err(Refusal::AlreadyExists)),
             Presence::Missing => {}
         }
-        if draft.is_published_key() && level >= ORIGINS_LEVEL {
+        if draft.is_published_key() {
             if child::tainted_key_ids(txn, &draft.publisher)?.contains(&draft.id) {
                 return Ok(Err(Refusal::AlreadyTainted));
             }
@@ -65,8 +60,7 @@ pub(super) fn append(txn: &mut Txn<'_>, command: &AppendBundle) -> Ruling {
             recorded_at: txn.now(),
             ..draft.clone()
         };
-        if draft.publisher.is_empty() || level < SyncUpstream::FEATURE_LEVEL {
-            // Older members would drop these fields.
+        if draft.publisher.is_empty() {
             authority.cluster_id.clear();
             authority.recorded_at = 0;
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::Ruling;
 use super::bundle::named;
-use crate::command::{NoteChild, ORIGINS_LEVEL, Outcome, PruneChildren, Refusal, RetireChild};
+use crate::command::{NoteChild, Outcome, PruneChildren, Refusal, RetireChild};
 use crate::model::{
     AuditCheckpoint, AuthorityKind, AuthorityStatus, BundleAuthority, Child, Department,
 };
@@ -187,18 +187,16 @@ pub(super) fn retire(txn: &mut Txn<'_>, command: &RetireChild) -> Ruling {
 
 /// Removes the keys that the servers of a department have published.
 pub(super) fn remove_keys_of(txn: &mut Txn<'_>, department: &Department) -> Result<(), StoreError> {
-    if txn.feature_level()? >= ORIGINS_LEVEL {
-        let mut keys = txn.bundle_authorities()?;
-        keys.retain(|key| key.is_published_key() && department.has_server(&key.publisher));
-        remove_keys(txn, keys)?;
-    }
+    let mut keys = txn.bundle_authorities()?;
+    keys.retain(|key| key.is_published_key() && department.has_server(&key.publisher));
+    remove_keys(txn, keys)?;
     Ok(())
 }
 
 /// A cluster publishes its keys again if they are missing here. One that was disconnected between the taint and
 /// the revocation would bring a stolen key back.
 pub(super) fn record_taint(txn: &mut Txn<'_>, key: &BundleAuthority) -> Result<(), StoreError> {
-    if !key.is_published_key() || txn.feature_level()? < ORIGINS_LEVEL {
+    if !key.is_published_key() {
         return Ok(());
     }
     let mut children = txn.children()?;

@@ -22,10 +22,10 @@ pub(super) fn allows(
     before: &Cluster,
     proposal: &Proposal,
 ) -> Result<bool, StoreError> {
-    // Before the first command there is no time to step from.
-    let founded = before.clock_ms != 0;
+    // Before the cluster is founded there is no time to step from.
+    let has_time = before.is_founded() && before.clock_ms != 0;
     let step = proposal.time_ms.saturating_sub(before.clock_ms);
-    if before.feature_level == 0 || !founded || step <= STEP_MAX_MS {
+    if !has_time || step <= STEP_MAX_MS {
         return Ok(true);
     }
     let voters = txn.members()?.into_iter();

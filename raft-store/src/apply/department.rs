@@ -146,7 +146,7 @@ pub(super) fn enrol(txn: &mut Txn<'_>, command: &EnrolDepartment) -> Ruling {
             expires_at,
             department: String::new(),
             return_within: command.return_within,
-            origin: super::origin::of_enrolment(txn, command)?,
+            origin: super::origin::of_enrolment(command),
         });
         match entry::create_one(txn, &mut Confinement::default(), draft)?.refusal() {
             Refusal::None => department.enrolled.push(draft.id.to_string()),
@@ -162,7 +162,7 @@ pub(super) fn enrol(txn: &mut Txn<'_>, command: &EnrolDepartment) -> Ruling {
 
 /// Checks that the downstream server with this path may get a key in this trust domain.
 pub(super) fn check_server(txn: &Txn<'_>, path: &str) -> Result<(), Stop> {
-    if path.is_empty() || txn.feature_level()? < Department::FEATURE_LEVEL {
+    if path.is_empty() {
         return Ok(());
     }
     let departments = txn.departments()?;

@@ -5,7 +5,7 @@
 //! check: the entry may have been deleted, or the authority tainted, since the request.
 
 use super::Ruling;
-use crate::command::{Outcome, RecordDownstreamCa, Refusal, SyncUpstream};
+use crate::command::{Outcome, RecordDownstreamCa, Refusal};
 use crate::model::{AuthorityKind, AuthorityStatus, DownstreamCa};
 use crate::view::Txn;
 
@@ -35,21 +35,16 @@ pub(super) fn record(txn: &mut Txn<'_>, command: &RecordDownstreamCa) -> Ruling 
         return Ok(Err(Refusal::AlreadyExists));
     }
     txn.forget_ended_downstream_cas(FORGET_MAX)?;
-    let mut ca = DownstreamCa {
+    let ca = DownstreamCa {
         released: false,
         ..ca.clone()
     };
-    if txn.feature_level()? < SyncUpstream::FEATURE_LEVEL {
-        // Older members would drop this field.
-        ca.cluster_id.clear();
-    } else {
-        let now = txn.now();
-        let known = txn.downstream_cas(COUNTED_MAX)?.into_iter();
-        let valid = known.filter(|known| known.expires_at >= now);
-        let of_caller = valid.filter(|known| known.caller_path == ca.caller_path);
-        if of_caller.count() >= DownstreamCa::OF_ONE_ID_MAX {
-            return Ok(Err(Refusal::TooManyCas));
-        }
+    let now = txn.now();
+    let known = txn.downstream_cas(COUNTED_MAX)?.into_iter();
+    let valid = known.filter(|known| known.expires_at >= now);
+    let of_caller = valid.filter(|known| known.caller_path == ca.caller_path);
+    if of_caller.count() >= DownstreamCa::OF_ONE_ID_MAX {
+        return Ok(Err(Refusal::TooManyCas));
     }
     txn.put_downstream_ca(&ca);
     Ok(Ok(Outcome::default()))

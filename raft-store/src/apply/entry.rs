@@ -3,7 +3,7 @@
 use prost::Message;
 
 use super::confine::{Confinement, Stop};
-use super::{Ruling, federation, swarm};
+use super::{Ruling, federation};
 use crate::command::{
     CreateEntries, DeleteEntries, EntryResult, EntryUpdate, Outcome, PruneEntries, Refusal,
     UpdateEntries,
@@ -74,7 +74,7 @@ pub(super) fn create_in(
     if let Some(refused) = federation::unknown_bundle(txn, &draft.federates_with)? {
         return Ok(refused);
     }
-    if swarm::reserves(txn, &draft.spiffe_path)? {
+    if txn.is_in_swarm(&draft.spiffe_path)? {
         return Ok(refused(Refusal::EntryInSwarm));
     }
     if let Err(stop) = limits.take_room(txn, None, draft) {
@@ -139,7 +139,7 @@ fn update_one(
         return Ok(refused(Refusal::EntryTooLarge));
     }
     // An entry that is already below a swarm's prefix can still be changed, and moved out of it.
-    if entry.spiffe_path != before.spiffe_path && swarm::reserves(txn, &entry.spiffe_path)? {
+    if entry.spiffe_path != before.spiffe_path && txn.is_in_swarm(&entry.spiffe_path)? {
         return Ok(refused(Refusal::EntryInSwarm));
     }
     let federates_anew = update.fields.is_some_and(|fields| fields.federates_with);

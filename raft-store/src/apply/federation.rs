@@ -11,7 +11,7 @@ use crate::command::{
     FederatedBundles, Outcome, Refusal, RelationshipDraft, RelationshipFields, RelationshipResult,
     Relationships, TrustDomains, UpdateFederatedBundles, UpdateRelationships,
 };
-use crate::model::{Department, EndpointProfile, Estate, FederatedBundle, FederationRelationship};
+use crate::model::{EndpointProfile, Estate, FederatedBundle, FederationRelationship};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -71,7 +71,7 @@ pub(super) fn update_bundles(txn: &mut Txn<'_>, command: &UpdateFederatedBundles
         if is_managed(txn, &given.trust_domain)? {
             return Ok(refused_bundle(Refusal::EstateBundle));
         }
-        txn.put_federated_bundle(merge(stored, given, fields))?;
+        txn.put_federated_bundle(merge(stored, given, fields));
         Ok(FederatedBundleResult::default())
     })
 }
@@ -220,7 +220,8 @@ pub(super) fn set_bundle(txn: &mut Txn<'_>, bundle: &FederatedBundle) -> Result<
     txn.put_federated_bundle(FederatedBundle {
         sequence,
         ..bundle.clone()
-    })
+    });
+    Ok(())
 }
 
 fn merge(
@@ -256,8 +257,7 @@ pub(super) fn is_foreign(txn: &Txn<'_>, name: &str) -> Result<bool, StoreError> 
 /// Whether the name is that of the estate or of one of its trust domains. Administrators do not change
 /// those bundles, and entries may federate with them while they are missing.
 pub(super) fn is_managed(txn: &Txn<'_>, name: &str) -> Result<bool, StoreError> {
-    let is_known = txn.feature_level()? >= Department::FEATURE_LEVEL;
-    Ok(is_known && (name == Estate::NAME || txn.estate()?.has(name)))
+    Ok(name == Estate::NAME || txn.estate()?.has(name))
 }
 
 fn is_complete(relationship: &FederationRelationship) -> bool {

@@ -76,9 +76,7 @@ pub(super) fn redeem(txn: &mut Txn<'_>, command: &RedeemInvitation) -> Ruling {
         let breach = Breach::new(Rule::Locked, "", &invitation.name, "");
         return Stop::Breach(breach).outcome().map(Ok);
     }
-    if origin::is_recorded(txn)? {
-        record_origin(&mut granted, &invitation);
-    }
+    record_origin(&mut granted, &invitation);
     let limits = &mut Confinement::of(txn, invitation.principal.as_ref())?;
     let verdict = match invitation.kind() {
         Invited::Admin => limits.check_inviter(&invitation),
@@ -90,9 +88,7 @@ pub(super) fn redeem(txn: &mut Txn<'_>, command: &RedeemInvitation) -> Ruling {
         return stop.outcome().map(Ok);
     }
     invitation.used_for.push(command.used_for.clone());
-    if let Command::EnrolDepartment(enrolment) = &granted
-        && txn.has_stricter_rules()?
-    {
+    if let Command::EnrolDepartment(enrolment) = &granted {
         invitation.enrolled = enrolment
             .entries
             .iter()
@@ -119,7 +115,7 @@ pub(super) fn revoke(txn: &mut Txn<'_>, RevokeInvitation { sha256 }: &RevokeInvi
 /// Revokes all invitations of an inviter whose key may be stolen, and those for a locked person.
 pub(super) fn revoke_for_lock(txn: &mut Txn<'_>, lock: &Lock) -> Result<(), StoreError> {
     for invitation in txn.invitations()? {
-        if invitation.is_ended_by(lock, txn.feature_level()?) {
+        if invitation.is_ended_by(lock) {
             withdraw(txn, &invitation);
         }
     }

@@ -4,9 +4,7 @@
 //! and changes nothing. If there are too many rows, a holder is counted without its name.
 
 use super::Ruling;
-use crate::command::{
-    AuthorityName, HolderNote, NoteHolders, Outcome, PruneHolders, Refusal, ReportRenewals,
-};
+use crate::command::{AuthorityName, HolderNote, NoteHolders, Outcome, PruneHolders, Refusal};
 use crate::model::{AuthorityKind, AuthorityStatus, Cluster, Holder};
 use crate::store::StoreError;
 use crate::view::Txn;
@@ -115,20 +113,9 @@ fn surplus(txn: &mut Txn<'_>, cluster: &mut Cluster, holder: Holder) -> Result<(
     Ok(())
 }
 
-/// Changes nothing. Nodes of feature level 6 or lower use it to notify each other.
-pub(super) fn tell_renewals(command: &ReportRenewals) -> Ruling {
-    if command.renewals.len() > ReportRenewals::RENEWALS_MAX {
-        return Ok(Err(Refusal::Malformed));
-    }
-    Ok(Ok(Outcome::default()))
-}
-
 /// Keeps counting a deleted agent until everything that nodes signed for agents has expired: its
 /// workloads may still use their SVIDs.
 pub(super) fn keep_deleted_agent(txn: &mut Txn<'_>, path: &str) -> Result<(), StoreError> {
-    if txn.feature_level()? < NoteHolders::AGENTS_ROW_LEVEL {
-        return Ok(());
-    }
     let mut cluster = txn.cluster()?.cloned().unwrap_or_default();
     for kind in AuthorityKind::ALL.map(i32::from) {
         for authority in txn.authorities(kind)? {

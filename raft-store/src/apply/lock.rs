@@ -11,10 +11,7 @@ use crate::view::Txn;
 pub(super) fn set(txn: &mut Txn<'_>, limits: &Confinement, command: &SetLocks) -> Ruling {
     let is_rekey = |lock: &Lock| lock.kind() == LockKind::Rekey;
     // The lock of an ID has rekeys if the ID is a platform's.
-    let with_rekeys: &[LockKind] = match txn.has_stricter_rules()? {
-        true => &[LockKind::Host, LockKind::Id],
-        false => &[LockKind::Host],
-    };
+    let with_rekeys = [LockKind::Host, LockKind::Id];
     let mut all = command.lock.iter().chain(&command.rekeys);
     if !all.all(is_lockable)
         || !command.rekeys.iter().all(is_rekey)
@@ -38,8 +35,7 @@ pub(super) fn set(txn: &mut Txn<'_>, limits: &Confinement, command: &SetLocks) -
                 lock.repeat_at = lock.repeat_at.max(earlier.repeat_at);
                 lock.postponed_cutoff = lock.postponed_cutoff.max(earlier.postponed_cutoff);
             }
-            Some(earlier) if origin::is_recorded(txn)? => lock = earlier.extended_by(lock),
-            Some(_) => {}
+            Some(earlier) => lock = earlier.extended_by(lock),
             None => added.push(lock.clone()),
         }
         outcome.removed += put(txn, &lock)?;
@@ -84,9 +80,6 @@ pub(super) fn change(txn: &mut Txn<'_>, command: &ChangeLocks) -> Ruling {
 
 /// The locks of the host with this agent path, also after its agent was evicted.
 pub(super) fn of_host(txn: &Txn<'_>, path: &str) -> Result<Vec<Lock>, StoreError> {
-    if txn.feature_level()? < Lock::FEATURE_LEVEL {
-        return Ok(Vec::new());
-    }
     let trust_domain = txn.cluster()?.map_or("", |cluster| &cluster.trust_domain);
     let id = format!("spiffe://{trust_domain}{path}");
     txn.locks_of(LockKind::Host, &id)
@@ -181,7 +174,7 @@ pub(super) fn put(txn: &mut Txn<'_>, lock: &Lock) -> Result<u64, StoreError> {
     }
     txn.put_lock(lock);
     let refuses_more = lock.kind() != LockKind::Rekey || lock.refuse_before > before.refuse_before;
-    if refuses_more && txn.has_stricter_rules()? {
+    if refuses_more {
         invitation::revoke_for_lock(txn, lock)?;
     }
     let has_new_cutoff =

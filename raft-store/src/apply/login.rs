@@ -2,13 +2,10 @@
 //! only one at a time tries its PIN.
 
 use super::Ruling;
-use crate::command::{ClaimLogin, LoginEnd, Outcome, Refusal, SHORT_FAULTS_LEVEL, SettleLogin};
+use crate::command::{ClaimLogin, LoginEnd, Outcome, Refusal, SettleLogin};
 use crate::model::{LoginAttempt, LoginRefused, TokenLogin};
 use crate::store::StoreError;
 use crate::view::Txn;
-
-/// Below this level, a login that an administrator's order replaced was forgotten.
-const CUT_OFF_LEVEL: u32 = 4;
 
 /// Opens a login. It is refused if the token refused the last one, or if another login is open,
 /// unless an administrator orders it. Even an administrator must wait while the open login may
@@ -33,14 +30,13 @@ pub(super) fn claim(txn: &mut Txn<'_>, command: &ClaimLogin) -> Ruling {
     if login.refusal.is_some() && !command.ordered {
         return Ok(Err(Refusal::LoginRefused));
     }
-    let repeats = command.repeats && txn.feature_level()? >= SHORT_FAULTS_LEVEL;
     if let Some(open) = &login.attempt {
         let own = open.node_id == command.node_id;
         let lost = txn.now().saturating_sub(open.begun_at) >= TokenLogin::LOST_AFTER;
         // A node tries one PIN after the other, so its earlier attempt in the same start is over.
         let over = own && open.boot == command.boot && open.sequence < command.sequence;
         let gone = match own {
-            true => repeats && open.boot < command.boot,
+            true => command.repeats && open.boot < command.boot,
             false => is_gone(txn, open, command)?,
         };
         if gone && !command.ordered {
@@ -53,12 +49,7 @@ pub(super) fn claim(txn: &mut Txn<'_>, command: &ClaimLogin) -> Ruling {
         }
         // The replaced login may have used up a try of the PIN. It counts as refused until the
         // token accepts a PIN, even if the ordered login never reaches the token.
-        if !over
-            && command.ordered
-            && txn
-                .cluster()?
-                .is_some_and(|c| c.feature_level >= CUT_OFF_LEVEL)
-        {
+        if !over && command.ordered {
             login.refusal.get_or_insert_with(|| LoginRefused {
                 node_id: open.node_id,
                 why: "cut off".to_owned(),
@@ -66,7 +57,7 @@ pub(super) fn claim(txn: &mut Txn<'_>, command: &ClaimLogin) -> Ruling {
             });
         }
     }
-    if repeats {
+    if command.repeats {
         // The interrupted login counts even if it had no claim, like that of `hsm check`.
         login.lost = login.lost.max(1);
     }
@@ -83,10 +74,6 @@ pub(super) fn claim(txn: &mut Txn<'_>, command: &ClaimLogin) -> Ruling {
 /// Whether the node of the login `open` will not report the outcome: it was removed, or the
 /// claiming node cannot reach it.
 fn is_gone(txn: &Txn<'_>, open: &LoginAttempt, command: &ClaimLogin) -> Result<bool, StoreError> {
-    let level = txn.cluster()?.map_or(0, |c| c.feature_level);
-    if level < ClaimLogin::LOST_HOLDER_LEVEL {
-        return Ok(false);
-    }
     let least = TokenLogin::UNREACHABLE_AFTER.as_secs().cast_signed();
     let old = txn.now().saturating_sub(open.begun_at) >= least;
     Ok(txn.member(open.node_id)?.is_none() || (command.holder_unreachable && old))

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use super::Ruling;
 use crate::command::{
-    AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken, Found, NoteHolders, Outcome,
-    RaiseFeatureLevel, RecordCheckpoints, RecordServerSvid, Refusal, RemoveMember,
+    AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken, Found, Outcome, RaiseFeatureLevel,
+    RecordCheckpoints, RecordServerSvid, Refusal, RemoveMember,
 };
 use crate::model::{AuditCheckpoint, Cluster, Member, MemberRole, NodeToken};
 use crate::store::StoreError;
@@ -24,7 +24,7 @@ const REMOVED_KEPT: usize = 1000;
 
 /// Succeeds once in the life of a log.
 pub(super) fn found(txn: &mut Txn<'_>, command: &Found) -> Ruling {
-    if txn.cluster()?.is_some_and(|c| !c.id.is_empty()) {
+    if txn.is_founded()? {
         return Ok(Err(Refusal::AlreadyExists));
     }
     let Some(founder) = command
@@ -90,8 +90,7 @@ pub(super) fn admit(txn: &mut Txn<'_>, command: &AdmitMember) -> Ruling {
         return Ok(Err(Refusal::Malformed));
     };
     cluster.last_node_id += 1;
-    let founding = cluster.feature_level == 0
-        || (token.is_none() && cluster.founding_peers.contains(&command.peer_address));
+    let founding = token.is_none() && cluster.founding_peers.contains(&command.peer_address);
     let wanted = if founding {
         MemberRole::Founding
     } else {
@@ -296,17 +295,7 @@ pub(super) fn raise_feature_level(txn: &mut Txn<'_>, command: &RaiseFeatureLevel
     if command.level <= cluster.feature_level {
         return Ok(Err(Refusal::Conflict));
     }
-    let in_force = |level: u32| level >= NoteHolders::FEATURE_LEVEL;
-    if in_force(command.level) && !in_force(cluster.feature_level) {
-        // What existing authorities signed until now is not in the ledger.
-        cluster.ledger_from = cluster.last_sequence;
-    }
     cluster.feature_level = command.level;
-    let had_swarm_guards = super::swarm::has_guards(txn)?;
     txn.put_cluster(&cluster);
-    if !had_swarm_guards && super::swarm::has_guards(txn)? {
-        txn.index_revocations()?;
-    }
-    super::authority::retire_of_removed(txn)?;
     Ok(Ok(Outcome::default()))
 }

@@ -37,11 +37,10 @@ mod withdrawal;
 use prost::Message;
 
 pub use self::agent::{hidden_token, is_hidden_token, token_of_agent};
+pub(crate) use self::authority::retire_of_removed;
 use self::confine::Confinement;
 pub use self::withdrawal::{Withdrawal, WithdrawalResult};
-use crate::command::{
-    Command, FEATURE_LEVEL, Outcome, Principal, Proposal, RaiseFeatureLevel, Refusal,
-};
+use crate::command::{Command, FEATURE_LEVEL, OLDEST_LEVEL, Outcome, Principal, Proposal, Refusal};
 use crate::feed::Change;
 use crate::model::{Cluster, ClusterTime, RunningTime};
 use crate::store::StoreError;
@@ -84,6 +83,17 @@ pub enum ApplyError {
         /// Feature level of the cluster.
         level: u32,
     },
+    /// Other members have applied the log entry by rules that this version does not have.
+    #[error(
+        "log entry {log_index} belongs to feature level {level}, but this version supports only \
+         {OLDEST_LEVEL} and higher; see docs/runbooks/upgrade.md"
+    )]
+    OlderLevel {
+        /// Index of the log entry.
+        log_index: u64,
+        /// Feature level of the cluster at that log entry.
+        level: u32,
+    },
 }
 
 /// Applies `proposal` of the log entry `log_index` to the state `base`, on top of `batch`: the
@@ -98,14 +108,10 @@ pub fn apply(
         .command
         .as_ref()
         .ok_or(ApplyError::UnknownCommand { log_index })?;
-    if let Command::RaiseFeatureLevel(RaiseFeatureLevel { level }) = command
-        && *level > FEATURE_LEVEL
-    {
-        return Err(ApplyError::NewerLevel { level: *level });
-    }
     let txn = Txn::new(base, batch, log_index, 0);
     let unfounded = Cluster::default();
     let before = txn.cluster()?.unwrap_or(&unfounded);
+    check_level(before, command, log_index)?;
     let allowed = clock::allows(&txn, before, proposal)?;
     let clock_ms = match allowed {
         // The proposer's clock may be behind an earlier leader's; the cluster clock never goes
@@ -186,12 +192,26 @@ pub fn apply(
     })
 }
 
+/// Fails unless this version has the rules of the cluster's feature level, before and after the command.
+fn check_level(cluster: &Cluster, command: &Command, log_index: u64) -> Result<(), ApplyError> {
+    let level = match command {
+        Command::RaiseFeatureLevel(raise) if raise.level > FEATURE_LEVEL => raise.level,
+        _ if cluster.is_founded() => cluster.feature_level,
+        Command::Found(found) => found.feature_level,
+        _ => return Ok(()),
+    };
+    match level {
+        ..OLDEST_LEVEL => Err(ApplyError::OlderLevel { log_index, level }),
+        OLDEST_LEVEL..=FEATURE_LEVEL => Ok(()),
+        _ => Err(ApplyError::NewerLevel { level }),
+    }
+}
+
 /// The inner `Err` is a refusal, the outer one a broken store.
 type Ruling = Result<Result<Outcome, Refusal>, StoreError>;
 
 fn run(txn: &mut Txn<'_>, principal: Option<&Principal>, command: &Command) -> Ruling {
-    let founded = txn.cluster()?.is_some_and(|c| !c.id.is_empty());
-    if !founded && !matches!(command, Command::Found(_)) {
+    if !txn.is_founded()? && !matches!(command, Command::Found(_)) {
         return Ok(Err(Refusal::Conflict));
     }
     let limits = &mut Confinement::of(txn, principal)?;
@@ -255,7 +275,6 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::SetAuthorityScope(c) => scope::set(txn, *c),
         Command::RetireAuthorities(c) => scope::retire(txn, c),
         Command::NoteHolders(c) => ledger::note(txn, c),
-        Command::ReportRenewals(c) => ledger::tell_renewals(c),
         Command::PruneHolders(c) => ledger::prune(txn, c),
         Command::SyncUpstream(c) => upstream::sync(txn, c),
         Command::NoteChild(c) => child::note(txn, c),
@@ -284,7 +303,7 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::ClaimQuota(c) => swarm::claim(txn, c),
         Command::SetClock(c) => clock::set(txn, c),
         Command::UndoClockJump(c) => clock::undo_jump(txn, c),
-        Command::RecordTime(_) => Ok(Ok(Outcome::default())),
+        Command::RecordTime(_) | Command::ReportRenewals(_) => Ok(Ok(Outcome::default())),
         Command::CreateDepartment(c) => department::create(txn, c),
         Command::UpdateDepartment(c) => department::update(txn, c),
         Command::SuspendDepartment(c) => department::suspend(txn, c, true),

@@ -3,7 +3,7 @@
 use super::agent::{ALIAS_SCAN, token_of_agent};
 use super::confine::{Confinement, Verdict};
 use super::lock;
-use crate::command::{AttestAgent, Breach, Command, EnrolDepartment, ORIGINS_LEVEL, Rule};
+use crate::command::{AttestAgent, Breach, Command, EnrolDepartment, Rule};
 use crate::model::{
     Agent, ClosedOrigin, Entry, Invitation, Invited, JoinToken, Lock, LockKind, LockOwner, Origin,
     OriginKind,
@@ -11,25 +11,14 @@ use crate::model::{
 use crate::store::StoreError;
 use crate::view::Txn;
 
-/// Whether all members record origins.
-pub(super) fn is_recorded(txn: &Txn<'_>) -> Result<bool, StoreError> {
-    Ok(txn.feature_level()? >= ORIGINS_LEVEL)
-}
-
 /// The origin of all tokens of an enrolment. It is named after the first one.
-pub(super) fn of_enrolment(
-    txn: &Txn<'_>,
-    command: &EnrolDepartment,
-) -> Result<Option<Box<Origin>>, StoreError> {
-    if !is_recorded(txn)? {
-        return Ok(None);
-    }
-    Ok(command
+pub(super) fn of_enrolment(command: &EnrolDepartment) -> Option<Box<Origin>> {
+    command
         .entries
         .first()
         .and_then(|entry| token_of_agent(&entry.parent_path))
         .map(|sha256| format!("{}/{}", command.name, Invitation::id_of(&sha256)))
-        .map(|id| Box::new(Origin::new(OriginKind::Enrolment, id))))
+        .map(|id| Box::new(Origin::new(OriginKind::Enrolment, id)))
 }
 
 /// Whether a lock or ban refuses this attestation because of its origin.
@@ -62,7 +51,7 @@ pub(super) fn closed_by(
     new: &Lock,
     owner: LockOwner,
 ) -> Result<Vec<Origin>, StoreError> {
-    if new.kind() != LockKind::Host || !is_recorded(txn)? {
+    if new.kind() != LockKind::Host {
         return Ok(Vec::new());
     }
     let (Some(agent), Some(cluster)) = (lock::agent(txn, new)?, txn.cluster()?) else {
@@ -86,11 +75,9 @@ pub(super) fn close_for_ban(txn: &mut Txn<'_>, agent: &Agent) -> Result<(), Stor
             ..closed
         });
     }
-    if is_recorded(txn)? {
-        let entries = txn.entries_of_parent(&agent.path, ALIAS_SCAN)?;
-        for token in unused_enrolment_tokens(txn, &entries)? {
-            txn.remove_join_token(&token.sha256);
-        }
+    let entries = txn.entries_of_parent(&agent.path, ALIAS_SCAN)?;
+    for token in unused_enrolment_tokens(txn, &entries)? {
+        txn.remove_join_token(&token.sha256);
     }
     Ok(())
 }
@@ -100,7 +87,7 @@ pub(super) fn check_lock_stays(txn: &Txn<'_>, limits: &Confinement, command: &Co
     let check_host = |agent_path: &str, name: &str| -> Verdict {
         let is_beyond_rights =
             |lock: &Lock| lock.owner() == LockOwner::Platform && limits.check_lift(lock).is_err();
-        if is_recorded(txn)? && lock::of_host(txn, agent_path)?.iter().any(is_beyond_rights) {
+        if lock::of_host(txn, agent_path)?.iter().any(is_beyond_rights) {
             return Err(
                 Breach::new(Rule::LockOwner, "", name, LockOwner::Platform.as_str()).into(),
             );

@@ -2,9 +2,7 @@
 
 use super::Ruling;
 use super::agent::{make_current, renew, token_of_agent};
-use crate::command::{
-    NoteDownstreamMember, Outcome, Refusal, ReturnAgent, SHORT_FAULTS_LEVEL, SetReturnWindow,
-};
+use crate::command::{NoteDownstreamMember, Outcome, Refusal, ReturnAgent, SetReturnWindow};
 use crate::view::Txn;
 
 /// The new SVID is pending, so the last key works again if the response is lost.
@@ -26,9 +24,7 @@ pub(super) fn return_agent(txn: &mut Txn<'_>, command: &ReturnAgent) -> Ruling {
         .pending
         .iter()
         .position(|svid| svid.return_key == *key && svid.serial != agent.serial);
-    if let Some(index) = proven.filter(|_| agent.return_key != *key)
-        && txn.feature_level()? >= SHORT_FAULTS_LEVEL
-    {
+    if let Some(index) = proven.filter(|_| agent.return_key != *key) {
         make_current(txn, agent, index);
     }
     renew(txn, &command.renewal)
@@ -78,7 +74,7 @@ pub(super) fn note_member(txn: &mut Txn<'_>, command: &NoteDownstreamMember) -> 
         .as_ref()
         .filter(|known| (&known.cluster_id, known.node_id) == (&new.cluster_id, new.node_id));
     // Otherwise a node could escape its removal under another ID.
-    let is_fixed = agent.member.is_some() && !agent.can_reattest && txn.has_stricter_rules()?;
+    let is_fixed = agent.member.is_some() && !agent.can_reattest;
     if same.map_or(!new.removed && !is_fixed, |known| !known.removed) {
         agent.member = Some(Box::new(new.clone()));
         txn.put_agent(&agent);

@@ -3,11 +3,11 @@
 use chancery_identity::swarm::{is_user, is_within};
 
 use super::Ruling;
-use super::swarm::{FORGOTTEN_MAX, has_guards, instance, last_end};
+use super::swarm::{FORGOTTEN_MAX, instance, last_end};
 use crate::command::{
     DeleteSwarm, Lease, Outcome, Refusal, RevokeInSwarm, Revoked, WithdrawRevocation,
 };
-use crate::model::{Policy, Revocation, Swarm, SwarmQuota};
+use crate::model::{Revocation, Swarm, SwarmQuota};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -19,10 +19,7 @@ pub(super) fn delete_swarm(txn: &mut Txn<'_>, command: &DeleteSwarm) -> Ruling {
     let covered = Covered::by(txn, &swarm, &swarm.prefix)?;
     txn.remove_swarm(&swarm.name);
     txn.forget_ended_revocations(FORGOTTEN_MAX)?;
-    let accepted_until = match has_guards(txn)? {
-        true => covered.end.saturating_add(Revocation::MARGIN),
-        false => covered.end,
-    };
+    let accepted_until = covered.end.saturating_add(Revocation::MARGIN);
     let revocation = match accepted_until >= txn.now() {
         true => Some(add(txn, &swarm.prefix, covered.end, "")?),
         false => None,
@@ -37,10 +34,7 @@ pub(super) fn revoke(txn: &mut Txn<'_>, command: &RevokeInSwarm) -> Ruling {
     if !is_within(&command.path, &swarm.prefix) {
         return Ok(Err(Refusal::Malformed));
     }
-    let minter = match has_guards(txn)? {
-        true => command.minter.as_str(),
-        false => "",
-    };
+    let minter = command.minter.as_str();
     txn.forget_ended_revocations(FORGOTTEN_MAX)?;
     if command.path == swarm.prefix {
         swarm.revoked = true;
@@ -54,7 +48,7 @@ pub(super) fn revoke(txn: &mut Txn<'_>, command: &RevokeInSwarm) -> Ruling {
         .path
         .rsplit_once('/')
         .is_some_and(|(prefix, last)| prefix == swarm.prefix && is_user(last));
-    if is_of_user && txn.feature_level()? >= Policy::FEATURE_LEVEL {
+    if is_of_user {
         let mut quota = txn.swarm_quota(&swarm.name)?;
         quota.revoke_user(&command.path, txn.now());
         txn.put_swarm_quota(&swarm.name, &quota);
@@ -114,9 +108,7 @@ impl Covered {
     fn by(txn: &Txn<'_>, swarm: &Swarm, path: &str) -> Result<Self, StoreError> {
         let mut quotas = vec![txn.swarm_quota(&swarm.name)?];
         let mut end = 0;
-        if has_guards(txn)?
-            && let Some(cluster) = txn.cluster()?
-        {
+        if let Some(cluster) = txn.cluster()? {
             // The agents of a revoked minter can neither renew nor mint.
             let id = format!("spiffe://{}{path}", cluster.trust_domain);
             for other in txn.swarms()? {

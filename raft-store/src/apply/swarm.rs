@@ -3,7 +3,7 @@
 use chancery_identity::swarm::is_within;
 
 use super::Ruling;
-use crate::command::{ClaimQuota, Outcome, Refusal, SWARM_GUARDS_LEVEL, SetSwarm, UseProof};
+use crate::command::{ClaimQuota, Outcome, Refusal, SetSwarm, UseProof};
 use crate::model::{Revocation, Swarm, SwarmQuota};
 use crate::quota;
 use crate::store::StoreError;
@@ -29,18 +29,16 @@ pub(super) fn create(txn: &mut Txn<'_>, command: &SetSwarm) -> Ruling {
     if others.len() >= Swarm::COUNT_MAX {
         return Ok(Err(Refusal::TooManySwarms));
     }
-    if has_guards(txn)? {
-        if txn.has_entry_within(&draft.prefix)? {
-            return Ok(Err(Refusal::PrefixCoversEntry));
-        }
-        // Identities of a deleted swarm may still be live below this prefix.
-        if let Some(until) = txn.last_revocation_end(&draft.prefix)? {
-            let quota = SwarmQuota {
-                last_end: until.saturating_sub(Revocation::MARGIN),
-                ..SwarmQuota::default()
-            };
-            txn.put_swarm_quota(&draft.name, &quota);
-        }
+    if txn.has_entry_within(&draft.prefix)? {
+        return Ok(Err(Refusal::PrefixCoversEntry));
+    }
+    // Identities of a deleted swarm may still be live below this prefix.
+    if let Some(until) = txn.last_revocation_end(&draft.prefix)? {
+        let quota = SwarmQuota {
+            last_end: until.saturating_sub(Revocation::MARGIN),
+            ..SwarmQuota::default()
+        };
+        txn.put_swarm_quota(&draft.name, &quota);
     }
     let swarm = Swarm {
         instance: txn.next_sequence()?,
@@ -65,7 +63,7 @@ pub(super) fn update(txn: &mut Txn<'_>, command: &SetSwarm) -> Ruling {
         return Ok(Err(Refusal::Conflict));
     }
     // Revocations name users by the old claim, so they now apply to all earlier tokens.
-    if user_claim(&before) != user_claim(draft) && txn.has_stricter_rules()? {
+    if user_claim(&before) != user_claim(draft) {
         let mut quota = txn.swarm_quota(&before.name)?;
         if let Some(last) = quota.revoked_users.values().max().copied() {
             quota.revoked_users = [(String::new(), last)].into();
@@ -95,10 +93,8 @@ pub(super) fn claim(txn: &mut Txn<'_>, command: &ClaimQuota) -> Ruling {
         return Ok(Err(Refusal::NotFound));
     };
     let mut quota = txn.swarm_quota(&swarm.name)?;
-    if has_guards(txn)? {
-        // Verifiers accept credentials a little longer than their share lasts.
-        quota.last_end = last_end(&quota);
-    }
+    // Verifiers accept credentials a little longer than their share lasts.
+    quota.last_end = last_end(&quota);
     let Some(grant) = quota::grant(&mut quota, &swarm, command, txn.now_ms()) else {
         return Ok(Err(Refusal::Conflict));
     };
@@ -120,16 +116,6 @@ pub(super) fn use_proof(txn: &mut Txn<'_>, command: &UseProof) -> Ruling {
     txn.forget_ended_proofs(FORGOTTEN_MAX)?;
     txn.put_used_proof(command);
     Ok(Ok(Outcome::default()))
-}
-
-/// Whether an entry must not get this SPIFFE path.
-pub(super) fn reserves(txn: &Txn<'_>, path: &str) -> Result<bool, StoreError> {
-    Ok(has_guards(txn)? && txn.is_in_swarm(path)?)
-}
-
-/// Whether the rules of [`SWARM_GUARDS_LEVEL`] apply.
-pub(super) fn has_guards(txn: &Txn<'_>) -> Result<bool, StoreError> {
-    Ok(txn.feature_level()? >= SWARM_GUARDS_LEVEL)
 }
 
 pub(super) fn instance(

@@ -48,7 +48,7 @@ pub(super) fn sync(txn: &mut Txn<'_>, command: &SyncUpstream) -> Ruling {
     let mut stored = txn.bundle_authorities()?;
     stored.retain(|known| known.upstream);
     let bytes: usize = stored.iter().map(BundleAuthority::bytes).sum();
-    let bounds = BundleBounds::at(txn.feature_level()?);
+    let bounds = BundleBounds::TOPMOST;
     if stored.len() > bounds.count || bytes > bounds.bytes {
         return Ok(Err(Refusal::BundleFull));
     }

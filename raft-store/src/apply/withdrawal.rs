@@ -4,9 +4,7 @@
 //! enter the Raft log: the first node of the new cluster applies them before it starts.
 
 use super::{agent, department, lock};
-use crate::command::{
-    AgentPath, AuthorityName, DepartmentName, ImportBan, ORIGINS_LEVEL, SHORT_FAULTS_LEVEL,
-};
+use crate::command::{AgentPath, AuthorityName, DepartmentName, ImportBan};
 use crate::model::{Authority, AuthorityKind, AuthorityStatus, Lock};
 use crate::store::StoreError;
 use crate::view::Txn;
@@ -42,8 +40,6 @@ pub enum WithdrawalResult {
     Applied,
     /// The state has nothing that it applies to.
     Unchanged,
-    /// The state's feature level cannot store all of it.
-    Unsupported,
 }
 
 impl Withdrawal {
@@ -53,13 +49,11 @@ impl Withdrawal {
     }
 
     /// Changes an authority as a restore does, so that a caller can look for a usable root beforehand.
-    pub fn apply_to_authority(&self, authority: &mut Authority, feature_level: u32) {
+    pub fn apply_to_authority(&self, authority: &mut Authority) {
         let is_named =
             |name: &AuthorityName| name.kind == authority.kind && name.id == authority.id;
         match self {
-            Self::MarkCompromised(name) if is_named(name) => {
-                authority.compromised |= feature_level >= SHORT_FAULTS_LEVEL;
-            }
+            Self::MarkCompromised(name) if is_named(name) => authority.compromised = true,
             Self::Revoke(name) if is_named(name) => revoke(authority),
             Self::RemoveFromBundle(root)
                 if root.kind == i32::from(AuthorityKind::X509)
@@ -72,16 +66,10 @@ impl Withdrawal {
         }
     }
 
-    /// Returns whether the state's feature level can store all of it. Refusals are ignored: they mean that
-    /// the object is newer than the state.
-    pub(crate) fn apply(&self, txn: &mut Txn<'_>) -> Result<bool, StoreError> {
-        let level = txn.feature_level()?;
+    /// Refusals are ignored: they mean that the object is newer than the state.
+    pub(crate) fn apply(&self, txn: &mut Txn<'_>) -> Result<(), StoreError> {
         match self {
-            Self::Lock(_) if level < Lock::FEATURE_LEVEL => return Ok(false),
-            Self::Lock(lock) => {
-                set_lock(txn, lock.clone())?;
-                return Ok(level >= ORIGINS_LEVEL || lock.closed.is_empty());
-            }
+            Self::Lock(lock) => set_lock(txn, lock.clone())?,
             Self::Unlock(lifted) => {
                 let stored = txn.same_lock(lifted)?;
                 if let Some(lock) = stored.filter(|lock| lock.created_at <= lifted.created_at) {
@@ -89,9 +77,7 @@ impl Withdrawal {
                 }
             }
             Self::Ban(ban) => {
-                let mut ban = ban.clone();
-                ban.origin.take_if(|_| level < ORIGINS_LEVEL);
-                let _ = agent::import_ban(txn, &ban)?;
+                let _ = agent::import_ban(txn, ban)?;
             }
             Self::Evict(name) => {
                 if txn
@@ -105,9 +91,6 @@ impl Withdrawal {
             Self::Suspend(name) | Self::Resume(name) => {
                 let _ = department::suspend(txn, name, !self.is_lift())?;
             }
-            Self::MarkCompromised(name) if level < SHORT_FAULTS_LEVEL => {
-                return Ok(txn.authority(name.kind, &name.id)?.is_none());
-            }
             Self::MarkCompromised(name) | Self::Revoke(name) => {
                 self.change_authorities(txn, name)?
             }
@@ -119,7 +102,7 @@ impl Withdrawal {
                 self.change_authorities(txn, name)?;
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     fn change_authorities(
@@ -129,7 +112,7 @@ impl Withdrawal {
     ) -> Result<(), StoreError> {
         for before in txn.authorities(name.kind)? {
             let mut authority = before.clone();
-            self.apply_to_authority(&mut authority, txn.feature_level()?);
+            self.apply_to_authority(&mut authority);
             if authority != before {
                 txn.put_authority(&authority);
                 txn.bundle_changed()?;
@@ -172,12 +155,6 @@ fn set_lock(txn: &mut Txn<'_>, mut lock: Lock) -> Result<(), StoreError> {
     }
     // The holders of a rekeyed ID have had their time to renew.
     lock.refuse_before = lock.renew_before;
-    let level = txn.feature_level()?;
-    lock.postponed_cutoff
-        .take_if(|_| level < SHORT_FAULTS_LEVEL);
-    if level < ORIGINS_LEVEL {
-        lock.closed.clear();
-    }
     // A department that gets this name later must not lift the lock.
     if txn.department(&lock.department)?.is_none() {
         lock.department.clear();

@@ -59,16 +59,9 @@ pub struct AttestAgent {
     /// The node has not checked that the agent has the key of `key_sha256`, so the token must be unused.
     #[prost(bool, tag = "11")]
     pub is_key_unproven: bool,
-    /// What the attestor has verified. A join token has its own origin. Since feature level 24.
+    /// What the attestor has verified. A join token has its own origin.
     #[prost(message, optional, boxed, tag = "12")]
     pub origin: Option<Box<Origin>>,
-}
-
-impl AttestAgent {
-    /// Feature level of `key_sha256`.
-    pub const WITH_KEY_LEVEL: u32 = 11;
-    /// Feature level of `is_key_unproven`.
-    pub const UNPROVEN_KEY_LEVEL: u32 = 21;
 }
 
 /// See [`super::Command::RenewAgent`].
@@ -89,7 +82,7 @@ pub struct RenewAgent {
     /// See [`crate::model::Agent::return_key`].
     #[prost(bytes = "vec", tag = "5")]
     pub return_key: Vec<u8>,
-    /// Decimal serial of the SVID with which the agent has called; may be empty. Since feature level 22.
+    /// Decimal serial of the SVID with which the agent has called; may be empty.
     #[prost(string, tag = "6")]
     pub caller_serial: String,
 }
@@ -150,7 +143,7 @@ pub struct ImportBan {
     /// Unix seconds at which its last SVID expired.
     #[prost(int64, tag = "5")]
     pub expires_at: i64,
-    /// The origin of the agent, if a restore repeats the ban. Since feature level 24.
+    /// The origin of the agent, if a restore repeats the ban.
     #[prost(message, optional, boxed, tag = "6")]
     pub origin: Option<Box<Origin>>,
 }

@@ -17,7 +17,7 @@ pub struct Actor {
     /// The caller's IP address and port, or `pid:N` on the admin socket; empty if unknown.
     #[prost(string, tag = "3")]
     pub address: String,
-    /// Set if the caller's rights come from role bindings. Since feature level 13.
+    /// Set if the caller's rights come from role bindings.
     #[prost(message, optional, boxed, tag = "4")]
     pub principal: Option<Box<Principal>>,
     /// The caller does not administer the whole cluster.

@@ -121,8 +121,3 @@ pub struct InheritAuthority {
     #[prost(string, tag = "3")]
     pub slot: String,
 }
-
-impl InheritAuthority {
-    /// Feature level of the command.
-    pub const FEATURE_LEVEL: u32 = 19;
-}

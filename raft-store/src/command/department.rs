@@ -1,4 +1,4 @@
-//! Commands about departments, roles and sign-ins. Since feature level 13.
+//! Commands about departments, roles and sign-ins.
 
 use prost::Message;
 

@@ -173,7 +173,7 @@ pub struct PruneAgents {
     /// Also prunes agents that cannot attest again by themselves.
     #[prost(bool, tag = "3")]
     pub include_non_reattestable: bool,
-    /// `agents.return_within` in seconds. It changes nothing below feature level 17.
+    /// `agents.return_within` in seconds.
     #[prost(uint32, tag = "4")]
     pub default_return_within: u32,
 }
@@ -195,9 +195,4 @@ pub struct PruneAuthorities {
     /// Candidates: authorities that seem to have expired at least a day ago.
     #[prost(message, repeated, tag = "1")]
     pub authorities: Vec<AuthorityName>,
-}
-
-impl PruneAuthorities {
-    /// Feature level of the command.
-    pub const FEATURE_LEVEL: u32 = 2;
 }

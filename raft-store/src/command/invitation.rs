@@ -1,4 +1,4 @@
-//! Commands about invitations. Since feature level 19.
+//! Commands about invitations.
 
 use prost::{Message, Oneof};
 

@@ -20,11 +20,6 @@ pub struct SetAuthorityScope {
     pub scope: i32,
 }
 
-impl SetAuthorityScope {
-    /// Feature level of the command.
-    pub const FEATURE_LEVEL: u32 = 4;
-}
-
 /// See [`super::Command::RetireAuthorities`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct RetireAuthorities {

@@ -9,8 +9,3 @@ pub struct AdoptKeys {
     #[prost(string, repeated, tag = "1")]
     pub cluster_ids: Vec<String>,
 }
-
-impl AdoptKeys {
-    /// Feature level of the command.
-    pub const FEATURE_LEVEL: u32 = 3;
-}

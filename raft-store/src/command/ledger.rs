@@ -29,14 +29,6 @@ pub struct NoteHolders {
 }
 
 impl NoteHolders {
-    /// Feature level of the commands of this module.
-    pub const FEATURE_LEVEL: u32 = 3;
-    /// Feature level from which on the command that makes an agent's SVID valid also records its
-    /// holder.
-    pub const WITH_SVIDS_LEVEL: u32 = 6;
-    /// Feature level from which on each start of a node has one row for all agents; see
-    /// [`Holder::AGENTS`].
-    pub const AGENTS_ROW_LEVEL: u32 = 7;
     /// Notes of one command at most.
     pub const NOTES_MAX: usize = 1024;
 }
@@ -57,38 +49,9 @@ pub struct HolderNote {
     pub until: i64,
 }
 
-/// See [`super::Command::ReportRenewals`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct ReportRenewals {
-    /// Node that issued the newer SVIDs.
-    #[prost(uint64, tag = "1")]
-    pub node_id: u64,
-    /// What was renewed, [`ReportRenewals::RENEWALS_MAX`] at most.
-    #[prost(message, repeated, tag = "2")]
-    pub renewals: Vec<Renewal>,
-}
-
-impl ReportRenewals {
-    /// Renewals of one command at most.
-    pub const RENEWALS_MAX: usize = 4096;
-}
-
-/// A newer SVID replaced one that a holder had.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
-pub struct Renewal {
-    /// Authority of the newer SVID.
-    #[prost(message, optional, tag = "1")]
-    pub authority: Option<AuthorityName>,
-    /// Path of the holder's SPIFFE ID.
-    #[prost(string, tag = "2")]
-    pub path: String,
-    /// What was renewed: the first 8 bytes of a SHA-256 that every node computes alike.
-    #[prost(fixed64, tag = "3")]
-    pub item: u64,
-    /// Unix second, by the issuing node's clock, at which the request for it arrived.
-    #[prost(int64, tag = "4")]
-    pub asked_at: i64,
-}
+/// See [`super::Command::ReportRenewals`]. It had the fields 1 and 2.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct ReportRenewals {}
 
 /// See [`super::Command::PruneHolders`].
 #[derive(Clone, PartialEq, Eq, Message)]

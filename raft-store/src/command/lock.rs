@@ -1,4 +1,4 @@
-//! Commands about locks. Since feature level 20.
+//! Commands about locks.
 
 use prost::Message;
 
@@ -13,7 +13,7 @@ pub struct SetLocks {
     /// With a lock they are those of its host's identities, and the right for the host is enough.
     #[prost(message, repeated, tag = "2")]
     pub rekeys: Vec<Lock>,
-    /// How long the lock lasts. From feature level 23, `apply` computes [`Lock::until`] from it.
+    /// How long the lock lasts. `apply` computes [`Lock::until`] from it.
     #[prost(uint32, optional, tag = "3")]
     pub seconds: Option<u32>,
 }

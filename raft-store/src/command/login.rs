@@ -24,16 +24,9 @@ pub struct ClaimLogin {
     /// [`crate::model::TokenLogin::UNREACHABLE_AFTER`].
     #[prost(bool, tag = "6")]
     pub holder_unreachable: bool,
-    /// The last login on this node's machine was interrupted. Since feature level 23.
+    /// The last login on this node's machine was interrupted.
     #[prost(bool, tag = "7")]
     pub repeats: bool,
-}
-
-impl ClaimLogin {
-    /// Feature level of the commands of logins.
-    pub const FEATURE_LEVEL: u32 = 3;
-    /// From this level on, another node may log in if the node of the open login is lost.
-    pub const LOST_HOLDER_LEVEL: u32 = 7;
 }
 
 /// See [`super::Command::SettleLogin`].

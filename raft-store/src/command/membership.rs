@@ -6,52 +6,11 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 
 /// Feature level of this version: the highest whose commands, fields and encodings it knows. The
 /// cluster's level is raised once every member supports it; nothing of a level is proposed before.
-///
-/// * 0: everything up to federated bundles and bans.
-/// * 1: node tokens, membership changes, clocks that confirm a step of the cluster clock.
-/// * 2: pruning of expired authorities.
-/// * 3: claimed logins on tokens, the issuance mode, adopted keys of past epochs, the ledger of
-///   SVID holders.
-/// * 4: `authority_scope` is replicated and can be changed.
-/// * 5: upstream CAs and downstream clusters.
-/// * 6: one command records an agent's SVID and its holder.
-/// * 7: one ledger row for all agents of a node's start, logins that replace those of lost nodes,
-///   upstream CAs in files and tokens.
-/// * 8: members report their peer address at each start.
-/// * 9: attestations that succeed only for a new agent (trust on first use).
-/// * 10: swarms; authorities for WIT-SVIDs and WAGs.
-/// * 11: repeats of a join token; authorities of removed members become old; withdrawn revocations,
-///   bound proofs, and prefixes of swarms that do not overlap entries.
-/// * 12: checkpoints of audit logs.
-/// * 13: departments, role bindings, sign-ins and the estate.
-/// * 14: changes of the upstream's keys instead of its whole bundle; the limits of a root cluster
-///   below an upstream CA without keys; CA certificates that downstream clusters have retired.
-/// * 15: sets.
-/// * 16: authorities for access tokens; swarms whose agents act for users.
-/// * 17: agents return with the key of their last SVID.
-/// * 18: signing requests for an offline CA.
-/// * 19: invitations; members inherit authorities after a restore.
-/// * 20: locks and rekeys.
-/// * 21: only a repeat of a join token needs proof of the agent's key.
-/// * 22: stricter rules for invitations, locks, renewals and departments; outcomes of requests expire.
-/// * 23: running time; compromised authorities; one repeat of an interrupted login.
-/// * 24: origins of credentials, which locks close; a lock never shortens another.
-pub const FEATURE_LEVEL: u32 = 24;
+pub const FEATURE_LEVEL: u32 = 25;
 
-/// Feature level from which a lock also closes the way by which its target was admitted.
-pub const ORIGINS_LEVEL: u32 = 24;
-
-/// Feature level from which a wrong date or an interruption does no lasting damage.
-pub const SHORT_FAULTS_LEVEL: u32 = 23;
-
-/// Feature level of the rules that `Txn::has_stricter_rules` guards.
-pub const STRICTER_RULES_LEVEL: u32 = 22;
-
-/// Feature level of access tokens, and of swarms whose agents act for users.
-pub const ACCESS_TOKENS_LEVEL: u32 = 16;
-
-/// Feature level of swarms, WIT-SVIDs and WAGs.
-pub const SWARMS_LEVEL: u32 = 10;
+/// Feature level of the last release, and the lowest whose rules `apply` has. Older states go through
+/// [`crate::migrate`].
+pub const OLDEST_LEVEL: u32 = 24;
 
 /// See [`super::Command::Found`].
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -117,14 +76,9 @@ pub struct AnnounceMember {
     /// Number of its start.
     #[prost(uint64, tag = "4")]
     pub boot: u64,
-    /// host:port for peers; empty if it is unchanged. Since feature level 8.
+    /// host:port for peers; empty if it is unchanged.
     #[prost(string, tag = "5")]
     pub peer_address: String,
-}
-
-impl AnnounceMember {
-    /// Feature level from which a member reports its peer address.
-    pub const WITH_PEER_ADDRESS_LEVEL: u32 = 8;
 }
 
 /// See [`super::Command::CreateNodeToken`].

@@ -1,4 +1,4 @@
-//! Commands about the upstream CA and downstream clusters. Since feature level 5.
+//! Commands about the upstream CA and downstream clusters.
 
 use prost::Message;
 
@@ -23,13 +23,6 @@ pub struct SyncUpstream {
     pub key_changes: Option<KeyChanges>,
 }
 
-impl SyncUpstream {
-    /// Feature level of the commands of this module.
-    pub const FEATURE_LEVEL: u32 = 5;
-    /// Feature level from which on every member knows `keep_missing`.
-    pub const KEEPS_OTHERS_LEVEL: u32 = 7;
-}
-
 /// What a [`SyncUpstream`] needs instead of the keys that it leaves out; see
 /// [`crate::Directory::upstream_changes`].
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -41,11 +34,6 @@ pub struct KeyChanges {
     /// Kind, id and DER of the keys that the upstream's bundle no longer has.
     #[prost(message, repeated, tag = "2")]
     pub missing: Vec<BundleAuthority>,
-}
-
-impl KeyChanges {
-    /// Feature level from which on every member knows it.
-    pub const FEATURE_LEVEL: u32 = 14;
 }
 
 /// See [`super::Command::NoteChild`]. The outcome lists the keys that left the bundle.
@@ -69,11 +57,6 @@ pub struct NoteChild {
     /// even if they are new.
     #[prost(string, repeated, tag = "5")]
     pub retired_x509_key_ids: Vec<String>,
-}
-
-impl NoteChild {
-    /// Feature level from which on every member knows `retired_x509_key_ids`.
-    pub const RETIRED_CAS_LEVEL: u32 = 14;
 }
 
 /// See [`super::Command::PruneChildren`].

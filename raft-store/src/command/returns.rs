@@ -1,12 +1,9 @@
-//! Commands about agents that return after their SVID has expired. Since feature level 17.
+//! Commands about agents that return after their SVID has expired.
 
 use prost::Message;
 
 use super::RenewAgent;
 use crate::model::DownstreamMember;
-
-/// Feature level of these commands, and of the keys in the records of agents.
-pub const RETURNS_LEVEL: u32 = 17;
 
 /// See [`super::Command::ReturnAgent`].
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -1,4 +1,4 @@
-//! The command that changes the objects of a set. Since feature level 15.
+//! The command that changes the objects of a set.
 
 use std::collections::BTreeSet;
 

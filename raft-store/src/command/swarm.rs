@@ -4,10 +4,6 @@ use prost::{Enumeration, Message};
 
 use crate::model::{Revocation, Swarm};
 
-/// Feature level from which prefixes and entries must not overlap, a path has at most one revocation,
-/// revocations can be withdrawn, and templates can require bound proofs.
-pub const SWARM_GUARDS_LEVEL: u32 = 11;
-
 /// See [`super::Command::CreateSwarm`] and [`super::Command::UpdateSwarm`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SetSwarm {
@@ -36,7 +32,7 @@ pub struct RevokeInSwarm {
     /// Path of an agent or a task, or the swarm's prefix.
     #[prost(string, tag = "3")]
     pub path: String,
-    /// SPIFFE ID of the revoking minter; empty for an administrator. Ignored below feature level 11.
+    /// SPIFFE ID of the revoking minter; empty for an administrator.
     #[prost(string, tag = "4")]
     pub minter: String,
 }

@@ -33,7 +33,7 @@ impl Directory {
         lock: &'a Lock,
     ) -> impl Iterator<Item = &'a Invitation> {
         self.invitations()
-            .filter(|invitation| invitation.is_ended_by(lock, self.cluster.feature_level))
+            .filter(|invitation| invitation.is_ended_by(lock))
     }
 
     /// The first `limit` wanted ones whose digest is `from` or greater, in that order.

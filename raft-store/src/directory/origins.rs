@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::Directory;
 use crate::apply::token_of_agent;
-use crate::command::ORIGINS_LEVEL;
 use crate::model::{Agent, ClosedOrigin, LockOwner, Origin, Selector};
 
 impl Directory {
@@ -24,9 +23,6 @@ impl Directory {
 
     /// What a lock of this agent would close.
     pub fn origins_closed_by(&self, agent: &Agent, owner: LockOwner) -> Vec<Origin> {
-        if self.cluster.feature_level < ORIGINS_LEVEL {
-            return Vec::new();
-        }
         let entries = Vec::from_iter(self.entries_of_parent_after(&agent.path, 0).cloned());
         let open_enrolment = self
             .departments

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Directory;
 use crate::command::{Command, Principal, SetAction, SetObject};
-use crate::model::{Agent, Department, Entry, Policy, Right, Rights};
+use crate::model::{Agent, Department, Entry, Right, Rights};
 use crate::model::{Invited, SignIn};
 
 /// A change counts once for each so many bytes of its object, before and after.
@@ -26,7 +26,6 @@ impl Directory {
 
     fn widened(&self, mut rights: Rights) -> Rights {
         if let Some(own) = self.departments.own()
-            && self.cluster().feature_level >= Policy::FEATURE_LEVEL
             && self.departments.get(&own.name).is_none()
         {
             rights.widen(&own.name);

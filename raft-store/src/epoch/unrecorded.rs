@@ -6,7 +6,6 @@ use std::ops::RangeInclusive;
 use prost::Message as _;
 
 use super::{EpochParameters, Lifetimes};
-use crate::command::NoteHolders;
 use crate::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Cluster, DownstreamCa, Entry, Holder,
     PendingSvid,
@@ -29,7 +28,6 @@ pub(super) struct Unrecorded {
     signed: RangeInclusive<i64>,
     /// This machine's date is before that of the state, so it does not say when the old cluster ended.
     is_clock_behind: bool,
-    keeps_ledger: bool,
     lifetimes: Lifetimes,
     has_downstream_entry: bool,
     /// Longest lifetime of a recorded CA certificate of a downstream server.
@@ -50,7 +48,6 @@ impl Unrecorded {
             signed: newest.saturating_sub(CLOCKS_APART)
                 ..=now.max(newest).saturating_add(CLOCKS_APART),
             is_clock_behind: now.saturating_add(CLOCKS_APART) < newest,
-            keeps_ledger: cluster.feature_level >= NoteHolders::FEATURE_LEVEL,
             lifetimes: beginning.lifetimes,
             has_downstream_entry: false,
             recorded_ca: None,
@@ -118,9 +115,6 @@ impl Unrecorded {
     /// Rows of the ledger for unknown holders: until when they may hold SVIDs of each authority.
     /// The rows have the id of the new node and a start number before its first.
     pub(super) fn holders(&self, node_id: u64) -> Vec<Row> {
-        if !self.keeps_ledger {
-            return Vec::new();
-        }
         let row = |(kind, id, end): &(AuthorityKind, String, i64)| {
             let until = self.signed.end().saturating_add(self.lifetime(*kind));
             let holder = Holder {

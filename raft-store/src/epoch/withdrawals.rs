@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Begun, decode};
+use super::Begun;
 use crate::apply::{Withdrawal, WithdrawalResult};
 use crate::machine::transfer::for_each_row;
 use crate::model::{Cluster, Entry, LockKind};
-use crate::store::{Batch, Column, Durability, Row, Store, StoreError};
-use crate::view::{Table, Txn, View, Writes, prefix_end};
+use crate::store::{Column, Row, Store, StoreError};
+use crate::view::{StoredState, Table, Txn, View, Writes, decode};
 
 /// Returns the result of each. The digest stays as it is, because this node chooses its first value alone.
 pub(super) fn apply(
@@ -17,44 +17,38 @@ pub(super) fn apply(
     begun: &Begun,
     withdrawals: &[Withdrawal],
 ) -> Result<Vec<WithdrawalResult>, StoreError> {
-    let state = StoredState::new(store, column, &begun.trust_domain, withdrawals)?;
+    let state = StateWithRekeys::new(
+        StoredState { store, column },
+        &begun.trust_domain,
+        withdrawals,
+    )?;
     let mut written = Writes::new();
     let mut results = Vec::new();
     for withdrawal in withdrawals {
         let txn = Txn::new(&state, &written, begun.log_index, 0);
         let time = txn.cluster()?.map(Cluster::time).unwrap_or_default();
         let mut txn = txn.at(time);
-        let is_supported = withdrawal.apply(&mut txn)?;
+        withdrawal.apply(&mut txn)?;
         let (writes, _) = txn.finish();
-        results.push(match is_supported {
-            false => WithdrawalResult::Unsupported,
-            true if writes.is_empty() => WithdrawalResult::Unchanged,
-            true => WithdrawalResult::Applied,
+        results.push(match writes.is_empty() {
+            true => WithdrawalResult::Unchanged,
+            false => WithdrawalResult::Applied,
         });
         written.extend(writes);
     }
-    let mut batch = Batch::default();
-    for (key, value) in written {
-        match value {
-            Some(value) => batch.put(column, key, value),
-            None => batch.delete(column, key),
-        }
-    }
-    store.write(batch, Durability::Buffered)?;
+    state.stored.write(written)?;
     Ok(results)
 }
 
-struct StoredState<'a> {
-    store: &'a dyn Store,
-    column: Column,
+struct StateWithRekeys<'a> {
+    stored: StoredState<'a>,
     /// The entries of rekeyed paths. Without them, each rekey would load all entries.
     rekeyed: BTreeMap<&'a str, Vec<Arc<Entry>>>,
 }
 
-impl<'a> StoredState<'a> {
+impl<'a> StateWithRekeys<'a> {
     fn new(
-        store: &'a dyn Store,
-        column: Column,
+        stored: StoredState<'a>,
         trust_domain: &str,
         withdrawals: &'a [Withdrawal],
     ) -> Result<Self, StoreError> {
@@ -69,7 +63,7 @@ impl<'a> StoredState<'a> {
             }
         }
         if !rekeyed.is_empty() {
-            for_each_row(store, column, &mut |key, value| {
+            for_each_row(stored.store, stored.column, &mut |key, value| {
                 if let Some((Table::Entries, _)) = Table::of(&key) {
                     let entry: Entry = decode(Table::Entries, &value)?;
                     if let Some(entries) = rekeyed.get_mut(&*entry.spiffe_path) {
@@ -79,22 +73,17 @@ impl<'a> StoredState<'a> {
                 Ok(())
             })?;
         }
-        Ok(Self {
-            store,
-            column,
-            rekeyed,
-        })
+        Ok(Self { stored, rekeyed })
     }
 }
 
-impl View for StoredState<'_> {
+impl View for StateWithRekeys<'_> {
     fn row(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.store.get(self.column, key)
+        self.stored.row(key)
     }
 
     fn rows(&self, prefix: &[u8], limit: usize) -> Result<Vec<Row>, StoreError> {
-        self.store
-            .scan(self.column, prefix, prefix_end(prefix).as_deref(), limit)
+        self.stored.rows(prefix, limit)
     }
 
     fn entries_named(&self, path: &str) -> Option<Vec<Arc<Entry>>> {

@@ -352,26 +352,40 @@ fn state_of(store: &dyn Store) -> Result<Position, StoreError> {
 /// Reads the whole log once, so that damaged and missing log entries are found before this node
 /// votes, not when a peer requests them.
 fn check_whole(store: &dyn Store, purged: Option<LogId>) -> Result<(), StoreError> {
-    let mut next = purged.map_or(0, |id| id.index + 1);
+    stored_entries(store, purged.map_or(0, |id| id.index + 1)).try_for_each(|entry| entry.map(drop))
+}
+
+/// The log entries in `store` from the index `next` to the end, read in bounded steps. A gap is an error,
+/// after which the caller must stop.
+pub(crate) fn stored_entries(
+    store: &dyn Store,
+    mut next: u64,
+) -> impl Iterator<Item = Result<LogEntry, StoreError>> {
     let mut limit = FIRST_SCAN_ENTRIES;
-    loop {
-        let rows = store.scan(Column::Log, &next.to_be_bytes(), None, limit)?;
-        let is_last = rows.len() < limit;
-        limit = scan_limit(rows.len(), rows.iter().map(|(_, bytes)| bytes.len()).sum());
-        for (index, bytes) in rows {
-            let entry = checked_entry(&index, &bytes)?;
-            if entry.log_id.index != next {
-                return Err(StoreError::corrupt(format!(
-                    "the log has a gap before entry {}",
-                    entry.log_id.index
-                )));
-            }
-            next += 1;
+    let mut rows = Vec::new().into_iter();
+    let mut read = move || {
+        if rows.as_slice().is_empty() {
+            let found = store.scan(Column::Log, &next.to_be_bytes(), None, limit)?;
+            limit = scan_limit(
+                found.len(),
+                found.iter().map(|(_, bytes)| bytes.len()).sum(),
+            );
+            rows = found.into_iter();
         }
-        if is_last {
-            return Ok(());
+        let Some((index, bytes)) = rows.next() else {
+            return Ok(None);
+        };
+        let entry = checked_entry(&index, &bytes)?;
+        if entry.log_id.index != next {
+            return Err(StoreError::corrupt(format!(
+                "the log has a gap before entry {}",
+                entry.log_id.index
+            )));
         }
-    }
+        next += 1;
+        Ok(Some(entry))
+    };
+    std::iter::from_fn(move || read().transpose())
 }
 
 /// How many log entries to read after `entries` that had `bytes` together. One log entry can have

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::{Registry, Snapshot};
 use crate::codec;
-use crate::command::FEATURE_LEVEL;
+use crate::command::{FEATURE_LEVEL, OLDEST_LEVEL};
 use crate::directory::{Directory, DirectoryBuilder, LoadedRow};
 use crate::faults;
 use crate::log::key;
@@ -20,13 +20,13 @@ use crate::runtime;
 use crate::snapshot::{Header, SnapshotFile, Snapshots};
 use crate::store::{Batch, Column, Durability, EngineError, Reader, Store, StoreError};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, Types};
-use crate::view::{Table, meta, prefix_end};
+use crate::view::{Table, Writes, meta, prefix_end};
 
 /// Rows that are read or written together when a whole state is copied.
 const COPY_ROWS: usize = 4096;
 /// The same for the outcomes of requests, each of which can contain a thousand entries.
 const COPY_OUTCOMES: usize = 64;
-/// Decoded rows that one thread passes to the other together while a state is loaded.
+/// Rows that are passed on together while a state is loaded or converted.
 const GROUP_ROWS: usize = 512;
 /// Groups of them that may be queued.
 const GROUPS_AHEAD: usize = 8;
@@ -70,6 +70,42 @@ fn for_each_between(
             return Ok(());
         }
         from.push(0);
+    }
+}
+
+/// Writes many rows into a column, in groups that are not synced.
+pub(crate) struct Filler<'a> {
+    store: &'a dyn Store,
+    column: Column,
+    batch: Batch,
+}
+
+impl<'a> Filler<'a> {
+    pub(crate) fn new(store: &'a dyn Store, column: Column) -> Self {
+        Self {
+            store,
+            column,
+            batch: Batch::default(),
+        }
+    }
+
+    pub(crate) fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<(), StoreError> {
+        self.batch.put(self.column, key, value);
+        if self.batch.ops.len() < GROUP_ROWS {
+            return Ok(());
+        }
+        self.store
+            .write(std::mem::take(&mut self.batch), Durability::Buffered)
+    }
+
+    /// Adds the rows of a snapshot.
+    pub(crate) fn put_all(&mut self, rows: Writes) -> Result<(), StoreError> {
+        rows.into_iter()
+            .try_for_each(|(key, value)| self.put(key, value.unwrap_or_default()))
+    }
+
+    pub(crate) fn finish(self) -> Result<(), StoreError> {
+        self.store.write(self.batch, Durability::Buffered)
     }
 }
 
@@ -220,10 +256,16 @@ pub(super) fn fill(
             "the snapshot has feature level {level}, and this version supports up to {FEATURE_LEVEL}; upgrade this node"
         )));
     }
+    if crate::migrate::is_older(loaded.0.cluster()) {
+        return Err(StoreError::corrupt(format!(
+            "the other members are at feature level {level}, and this version needs at least {OLDEST_LEVEL}; upgrade \
+             them first (docs/runbooks/upgrade.md)"
+        )));
+    }
     Ok(loaded)
 }
 
-pub(super) fn snapshot_meta(header: &Header) -> Result<SnapshotMeta, StoreError> {
+pub(crate) fn snapshot_meta(header: &Header) -> Result<SnapshotMeta, StoreError> {
     Ok(SnapshotMeta {
         // Empty if nothing was applied before the snapshot.
         last_log_id: (!header.applied.is_empty())
@@ -301,7 +343,7 @@ impl Builder {
 }
 
 /// Header of a snapshot of this view.
-pub(super) fn header(moment: &dyn Reader, column: Column) -> Result<Header, StoreError> {
+pub(crate) fn header(moment: &dyn Reader, column: Column) -> Result<Header, StoreError> {
     let get = |name| moment.get(column, &Table::Meta.key(name));
     let cluster_id = match get(meta::CLUSTER)? {
         Some(bytes) => crate::view::decode::<crate::model::Cluster>(Table::Meta, &bytes)?.id,

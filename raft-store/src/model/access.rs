@@ -1,4 +1,4 @@
-//! Sign-ins, roles, and the rights that they give. Since feature level 13.
+//! Sign-ins, roles, and the rights that they give.
 
 use prost::{Enumeration, Message};
 
@@ -36,13 +36,13 @@ pub struct SignIn {
     /// IP address and port of the client.
     #[prost(string, tag = "10")]
     pub address: String,
-    /// The role that its invitation states. Since feature level 19.
+    /// The role that its invitation states.
     #[prost(message, optional, tag = "11")]
     pub invited_as: Option<Binding>,
-    /// Its invitation. Since feature level 24.
+    /// Its invitation.
     #[prost(message, optional, boxed, tag = "12")]
     pub origin: Option<Box<super::Origin>>,
-    /// Who created its invitation. Since feature level 24.
+    /// Who created its invitation.
     #[prost(string, tag = "13")]
     pub inviter: String,
 }

@@ -5,7 +5,6 @@ use std::ops::RangeInclusive;
 use prost::Message;
 
 use super::{DownstreamMember, Origin, Selector};
-use crate::command::SHORT_FAULTS_LEVEL;
 
 /// A renewed agent SVID that has not been used yet. In a restored state it may also stand for all
 /// SVIDs that the agent may have received after the backup, whose serial numbers are unknown.
@@ -71,14 +70,14 @@ pub struct Agent {
     /// As the agent reported with PostStatus; at most 255 characters.
     #[prost(string, tag = "9")]
     pub agent_version: String,
-    /// Its first attestation, if that used a join token. Since feature level 11.
+    /// Its first attestation, if that used a join token.
     #[prost(message, optional, tag = "10")]
     pub token_use: Option<TokenUse>,
-    /// The department of its join token; empty if there is none. Since feature level 13.
+    /// The department of its join token; empty if there is none.
     #[prost(string, tag = "11")]
     pub department: String,
-    /// SHA-256 of the public key of the current SVID; empty if the agent can attest again. Since
-    /// feature level 17, like the next two fields.
+    /// SHA-256 of the public key of the current SVID; empty if the agent can attest again, or an older
+    /// version issued the SVID.
     #[prost(bytes = "vec", tag = "12")]
     pub return_key: Vec<u8>,
     /// For an enrolled node: seconds that replace `agents.return_within`.
@@ -87,10 +86,10 @@ pub struct Agent {
     /// Set if it is a node of a downstream cluster.
     #[prost(message, optional, boxed, tag = "14")]
     pub member: Option<Box<DownstreamMember>>,
-    /// Its host has a [`Lock`](super::Lock). Since feature level 20.
+    /// Its host has a [`Lock`](super::Lock).
     #[prost(bool, tag = "15")]
     pub locked: bool,
-    /// What admitted it, if a lock can close that way. Since feature level 24.
+    /// What admitted it, if a lock can close that way. Missing if an older version admitted it.
     #[prost(message, optional, boxed, tag = "16")]
     pub origin: Option<Box<Origin>>,
 }
@@ -134,11 +133,9 @@ impl Agent {
 
     /// Whether this key may repeat the attestation with the join token at `now` (Unix seconds). A host
     /// that has crashed may do so for as long as the SVID that it did not receive is current and valid.
-    pub fn allows_repeat(&self, key_sha256: &[u8], now: i64, feature_level: u32) -> bool {
+    pub fn allows_repeat(&self, key_sha256: &[u8], now: i64) -> bool {
         let is_recent = |first: &TokenUse| now <= first.at.saturating_add(TokenUse::REPEAT_WITHIN);
-        let is_current = feature_level >= SHORT_FAULTS_LEVEL
-            && self.return_key == key_sha256
-            && now < self.expires_at;
+        let is_current = self.return_key == key_sha256 && now < self.expires_at;
         self.is_first_key(key_sha256)
             && (is_current || self.token_use.as_ref().is_some_and(is_recent))
     }
@@ -188,13 +185,13 @@ pub struct JoinToken {
     /// Unix seconds.
     #[prost(int64, tag = "2")]
     pub expires_at: i64,
-    /// The department of its alias; empty if there is none. Since feature level 13.
+    /// The department of its alias; empty if there is none.
     #[prost(string, tag = "3")]
     pub department: String,
     /// Becomes [`Agent::return_within`].
     #[prost(uint32, optional, tag = "4")]
     pub return_within: Option<u32>,
-    /// The invitation or enrolment that created it. Since feature level 24.
+    /// The invitation or enrolment that created it.
     #[prost(message, optional, boxed, tag = "5")]
     pub origin: Option<Box<Origin>>,
 }

@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-/// A node's signed statement about one of its audit logs. Since feature level 12.
+/// A node's signed statement about one of its audit logs.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct AuditCheckpoint {
     /// The signed note.
@@ -14,8 +14,6 @@ pub struct AuditCheckpoint {
 }
 
 impl AuditCheckpoint {
-    /// Feature level of checkpoints. From this level on, no leader drops the actor of a command.
-    pub const FEATURE_LEVEL: u32 = 12;
     /// Most checkpoints of a member.
     pub const OF_MEMBER_MAX: usize = 8;
     /// Most checkpoints of a downstream cluster.

@@ -14,11 +14,11 @@ pub enum AuthorityKind {
     X509 = 1,
     /// JWT-SVIDs.
     Jwt = 2,
-    /// WIT-SVIDs. Since feature level 10.
+    /// WIT-SVIDs.
     Wit = 3,
-    /// Workload Authorization Grants. Its keys are not in the trust bundle. Since feature level 10.
+    /// Workload Authorization Grants. Its keys are not in the trust bundle.
     Wag = 4,
-    /// OAuth access tokens. Its keys are not in the trust bundle. Since feature level 16.
+    /// OAuth access tokens. Its keys are not in the trust bundle.
     Access = 5,
 }
 
@@ -59,15 +59,6 @@ impl AuthorityKind {
     /// Whether it signs tokens. Such an authority is a key without a certificate.
     pub fn signs_tokens(self) -> bool {
         matches!(self, Self::Jwt | Self::Wit | Self::Wag | Self::Access)
-    }
-
-    /// The feature level from which a cluster can have such authorities.
-    pub fn feature_level(self) -> u32 {
-        match self {
-            Self::Unspecified | Self::X509 | Self::Jwt => 0,
-            Self::Wit | Self::Wag => crate::command::SWARMS_LEVEL,
-            Self::Access => crate::command::ACCESS_TOKENS_LEVEL,
-        }
     }
 }
 
@@ -146,28 +137,25 @@ pub struct Authority {
     #[prost(uint64, repeated, tag = "18")]
     pub proved_by: Vec<u64>,
     /// X.509 with an upstream CA: DER of the CA certificates between this one and the root, its
-    /// issuer first. Since feature level 5.
+    /// issuer first.
     #[prost(bytes = "vec", repeated, tag = "19")]
     pub upstream_chain: Vec<Vec<u8>>,
-    /// Authority id of its upstream root; empty if it is a root itself. Since feature level 5.
+    /// Authority id of its upstream root; empty if it is a root itself.
     #[prost(string, tag = "20")]
     pub upstream_root: String,
-    /// The upstream has tainted or removed the root, so this authority is to be replaced. Since
-    /// feature level 5.
+    /// The upstream has tainted or removed the root, so this authority is to be replaced.
     #[prost(bool, tag = "21")]
     pub upstream_tainted: bool,
     /// Unix second at which an administrator brought its certificate from an offline CA; otherwise 0.
-    /// Since feature level 18.
     #[prost(int64, tag = "22")]
     pub certified_at: i64,
     /// It signed on one node until a restore or recovery, so a member that has its key may continue with it.
-    /// Since feature level 19.
     #[prost(bool, tag = "23")]
     pub vacant: bool,
-    /// An administrator has declared that its key may be stolen. Since feature level 23.
+    /// An administrator has declared that its key may be stolen.
     #[prost(bool, tag = "24")]
     pub compromised: bool,
-    /// The cluster's date (Unix seconds) at which it stopped being prepared. Since feature level 23.
+    /// The cluster's date (Unix seconds) at which it stopped being prepared. Missing if an older version activated it.
     #[prost(int64, optional, tag = "25")]
     pub activated_at: Option<i64>,
 }
@@ -270,7 +258,7 @@ pub struct KeyIntent {
     /// Unix seconds at which the intent was recorded.
     #[prost(int64, tag = "6")]
     pub recorded_at: i64,
-    /// In [`SigningRequest::SLOT`]: the key exists, and waits for its certificate. Since feature level 18.
+    /// In [`SigningRequest::SLOT`]: the key exists, and waits for its certificate.
     #[prost(message, optional, tag = "7")]
     pub request: Option<SigningRequest>,
 }
@@ -289,8 +277,6 @@ pub struct SigningRequest {
 impl SigningRequest {
     /// Its key has a slot of its own, so that authorities can rotate while it waits.
     pub const SLOT: &str = "csr";
-    /// Feature level of requests.
-    pub const FEATURE_LEVEL: u32 = 18;
 }
 
 impl KeyIntent {
@@ -325,10 +311,10 @@ pub struct DownstreamCa {
     /// Unix seconds.
     #[prost(int64, tag = "7")]
     pub expires_at: i64,
-    /// Cluster that requested it; empty if the server did not report one. Since feature level 5.
+    /// Cluster that requested it; empty if the server did not report one.
     #[prost(string, tag = "8")]
     pub cluster_id: String,
-    /// Its cluster reports that it no longer needs the certificate. Since feature level 5.
+    /// Its cluster reports that it no longer needs the certificate.
     #[prost(bool, tag = "9")]
     pub released: bool,
 }
@@ -388,7 +374,7 @@ impl IssuanceMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum AuthorityScope {
-    /// As before feature level 4: shared if a node's keys are in a token, otherwise per node.
+    /// Never chosen: shared if a node's keys are in a token, otherwise per node.
     Unspecified = 0,
     /// One authority of each kind; every node signs with its key.
     Shared = 1,
@@ -450,6 +436,6 @@ impl Holder {
     /// Bytes of a path at most: a SPIFFE ID has no more than 2048.
     pub const PATH_BYTES_MAX: usize = 2048;
     /// Path of the row for all agents that a start of a node signed SVIDs for. Only the node itself
-    /// knows which agents, in memory. No SPIFFE ID has this path. Since feature level 7.
+    /// knows which agents, in memory. No SPIFFE ID has this path.
     pub const AGENTS: &str = "/spire/agent";
 }

@@ -47,7 +47,7 @@ pub struct FederatedBundle {
     /// As reported by its trust domain, or by the client that stored it.
     #[prost(uint64, tag = "6")]
     pub sequence_number: u64,
-    /// Keys that sign WIT-SVIDs, in the order in which they were given. Since feature level 10.
+    /// Keys that sign WIT-SVIDs, in the order in which they were given.
     #[prost(message, repeated, tag = "7")]
     pub wit_authorities: Vec<BundleJwtKey>,
 }
@@ -110,13 +110,13 @@ pub struct BundleAuthority {
     /// Path of the SPIFFE ID of the downstream server that published it; empty if no server did.
     #[prost(string, tag = "7")]
     pub publisher: String,
-    /// The upstream's bundle has it. Since feature level 5.
+    /// The upstream's bundle has it.
     #[prost(bool, tag = "8")]
     pub upstream: bool,
-    /// Cluster that published it; empty if the server did not report one. Since feature level 5.
+    /// Cluster that published it; empty if the server did not report one.
     #[prost(string, tag = "9")]
     pub cluster_id: String,
-    /// Unix second at which it was published. Since feature level 5.
+    /// Unix second at which it was published.
     #[prost(int64, tag = "10")]
     pub recorded_at: i64,
 }

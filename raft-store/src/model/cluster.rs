@@ -37,7 +37,7 @@ pub struct Member {
     /// Member that it replaces when it becomes a voter; 0 for none.
     #[prost(uint64, tag = "10")]
     pub replaces: u64,
-    /// The latest checkpoints of its audit logs. Since feature level 12.
+    /// The latest checkpoints of its audit logs.
     #[prost(message, repeated, tag = "11")]
     pub audit_checkpoints: Vec<AuditCheckpoint>,
 }
@@ -110,10 +110,10 @@ pub struct Cluster {
     /// than the state has, of changes that were lost.
     #[prost(int64, tag = "21")]
     pub revision_floor: i64,
-    /// Issuance mode: which key signs X.509-SVIDs. Since feature level 3.
+    /// Issuance mode: which key signs X.509-SVIDs.
     #[prost(enumeration = "IssuanceMode", tag = "75")]
     pub issuance_mode: i32,
-    /// Whether all nodes share the keys of authorities. Since feature level 4.
+    /// Whether all nodes share the keys of authorities.
     #[prost(enumeration = "AuthorityScope", tag = "76")]
     pub authority_scope: i32,
     /// Authorities up to this insertion sequence may have holders that the ledger does not know: it
@@ -123,18 +123,23 @@ pub struct Cluster {
     /// Number of rows in the ledger; see [`super::Holder::ROWS_MAX`].
     #[prost(uint64, tag = "31")]
     pub holder_rows: u64,
-    /// The last bundle that was taken over from the upstream. Since feature level 5.
+    /// The last bundle that was taken over from the upstream.
     #[prost(message, optional, tag = "86")]
     pub upstream: Option<UpstreamSeen>,
-    /// Number of [`super::Revocation`]s that are not withdrawn. Since feature level 10.
+    /// Number of [`super::Revocation`]s that are not withdrawn.
     #[prost(uint64, tag = "100")]
     pub revocations: u64,
-    /// Running time, and recent jumps of `clock_ms`. Since feature level 23.
+    /// Running time, and recent jumps of `clock_ms`.
     #[prost(message, optional, tag = "101")]
     pub timeline: Option<Timeline>,
 }
 
 impl Cluster {
+    /// Whether the command that founds it was applied.
+    pub fn is_founded(&self) -> bool {
+        !self.id.is_empty()
+    }
+
     /// Its IDs before restores and recoveries, the oldest first, and then the current one.
     pub fn ids(&self) -> impl Iterator<Item = &String> {
         let past = self.past_epochs.iter().map(|epoch| &epoch.cluster_id);
@@ -183,7 +188,7 @@ pub struct PastEpoch {
     /// is gone for good.
     #[prost(bool, tag = "8")]
     pub keys_adopted: bool,
-    /// An administrator has allowed agents to return since it ended. Since feature level 17.
+    /// An administrator has allowed agents to return since it ended.
     #[prost(bool, tag = "9")]
     pub returns_allowed: bool,
 }
@@ -202,7 +207,7 @@ pub struct RequestMemory {
     /// Encoded outcome.
     #[prost(bytes = "vec", tag = "2")]
     pub outcome: Vec<u8>,
-    /// Unix seconds; 0 below feature level 22.
+    /// Unix seconds; 0 if an older version applied it, or the cluster was not founded yet.
     #[prost(int64, tag = "3")]
     pub applied_at: i64,
 }

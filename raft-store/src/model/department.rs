@@ -1,4 +1,4 @@
-//! Departments, and what a cluster knows about the estate around it. Since feature level 13.
+//! Departments, and what a cluster knows about the estate around it.
 
 use chancery_identity::swarm::is_within;
 use prost::Message;
@@ -73,8 +73,6 @@ pub struct Limits {
 }
 
 impl Department {
-    /// Feature level of departments, roles, sign-ins and the estate.
-    pub const FEATURE_LEVEL: u32 = 13;
     /// Most departments of a cluster.
     pub const COUNT_MAX: usize = 1_000;
     /// Most swarms that its members may create.

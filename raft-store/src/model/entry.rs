@@ -59,7 +59,7 @@ pub struct Entry {
     pub disable_x509_svid_prefetch: bool,
     /// Additional attribute of the same name.
     pub jwt_svid_include_jti: bool,
-    /// Seconds; 0 stands for the cluster's default. Since feature level 10.
+    /// Seconds; 0 stands for the cluster's default.
     pub wit_svid_ttl: i32,
 }
 

@@ -1,9 +1,9 @@
-//! Invitations of servers, hosts, departments and administrators. Since feature level 19.
+//! Invitations of servers, hosts, departments and administrators.
 
 use prost::{Enumeration, Message};
 
 use super::{Binding, Lock, LockKind, Origin, OriginKind, Role};
-use crate::command::{ORIGINS_LEVEL, Principal};
+use crate::command::Principal;
 
 /// An invitation. Its secret is not stored. A used one stays until it expires, so that a joiner can repeat its call.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -44,7 +44,7 @@ pub struct Invitation {
     /// Lifetime of the person's sign-in in seconds.
     #[prost(int64, tag = "12")]
     pub sign_in_ttl: i64,
-    /// SHA-256 of each join token of the enrolment that it created. Since feature level 22.
+    /// SHA-256 of each join token of the enrolment that it created.
     #[prost(bytes = "vec", repeated, tag = "13")]
     pub enrolled: Vec<Vec<u8>>,
 }
@@ -83,8 +83,6 @@ impl Invited {
 }
 
 impl Invitation {
-    /// Feature level of invitations.
-    pub const FEATURE_LEVEL: u32 = 19;
     /// What the subject of an invited person begins with.
     pub const SUBJECT_PREFIX: &str = "invited:";
     /// Most invitations of one department, and of none.
@@ -117,12 +115,9 @@ impl Invitation {
     }
 
     /// Whether this lock or rekey revokes it: its target has created it, or could still sign in with it.
-    pub(crate) fn is_ended_by(&self, lock: &Lock, feature_level: u32) -> bool {
+    pub(crate) fn is_ended_by(&self, lock: &Lock) -> bool {
         self.inviter == lock.target
-            || feature_level >= ORIGINS_LEVEL
-                && lock.kind() == LockKind::Person
-                && self.uses_left() > 0
-                && self.is_for(&lock.target)
+            || lock.kind() == LockKind::Person && self.uses_left() > 0 && self.is_for(&lock.target)
     }
 
     /// How often it can still be used.

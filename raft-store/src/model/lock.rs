@@ -1,4 +1,4 @@
-//! Locks of hosts, SPIFFE IDs and people, and rekeys. Since feature level 20.
+//! Locks of hosts, SPIFFE IDs and people, and rekeys.
 //!
 //! A record is in force for as long as it exists. Only commands end one, so readers need no clock.
 
@@ -45,14 +45,13 @@ pub struct Lock {
     /// Of a rekey: when the leader repeats it, because a node may sign from older state until then; 0 for never.
     #[prost(int64, tag = "12")]
     pub repeat_at: i64,
-    /// [`ClusterTime::origin_ms`] at its creation. Since feature level 23.
+    /// [`ClusterTime::origin_ms`] at its creation. Missing if running time was not counted then.
     #[prost(int64, optional, tag = "13")]
     pub origin_ms: Option<i64>,
-    /// Of a rekey: a cutoff from before the date went back. It applies when the date reaches it. Since
-    /// feature level 23.
+    /// Of a rekey: a cutoff from before the date went back. It applies when the date reaches it.
     #[prost(int64, optional, tag = "14")]
     pub postponed_cutoff: Option<i64>,
-    /// Of a host: the origins that admit no new hosts. Since feature level 24.
+    /// Of a host: the origins that admit no new hosts.
     #[prost(message, repeated, tag = "15")]
     pub closed: Vec<Origin>,
 }
@@ -84,8 +83,6 @@ pub enum LockOwner {
 }
 
 impl Lock {
-    /// Feature level of locks.
-    pub const FEATURE_LEVEL: u32 = 20;
     /// Most locks of a cluster, by [`Self::weight`], without those of its parent. Every agent keeps them.
     pub const COUNT_MAX: usize = 10_000;
     /// The same for the locks that all departments own together.

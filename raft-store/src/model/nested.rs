@@ -3,7 +3,6 @@
 use prost::Message;
 
 use super::{AuditCheckpoint, BundleAuthority, Cluster};
-use crate::command::SyncUpstream;
 
 /// The last bundle that was taken over from the upstream.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -45,14 +44,14 @@ pub struct Child {
     #[prost(uint64, tag = "8")]
     pub node_id: u64,
     /// Insertion sequence of the newest root of the trust bundle that it has; 0 if it reported
-    /// none. Since [`Child::NEWEST_ROOT_LEVEL`].
+    /// none.
     #[prost(uint64, tag = "9")]
     pub newest_root: u64,
-    /// The latest checkpoints of the audit logs of its members. Since feature level 12.
+    /// The latest checkpoints of the audit logs of its members.
     #[prost(message, repeated, tag = "20")]
     pub audit_checkpoints: Vec<AuditCheckpoint>,
     /// IDs of the keys that its SPIFFE ID has published and that were tainted here, newest last. They cannot be
-    /// published again. Since feature level 24.
+    /// published again.
     #[prost(string, repeated, tag = "21")]
     pub tainted_key_ids: Vec<String>,
 }
@@ -60,8 +59,6 @@ pub struct Child {
 impl Child {
     /// Most `tainted_key_ids`: as many as one SPIFFE ID can have in the bundle.
     pub const TAINTED_KEYS_MAX: usize = 256;
-    /// Feature level from which on every member knows `newest_root`.
-    pub const NEWEST_ROOT_LEVEL: u32 = 11;
     /// Records at most.
     pub const COUNT_MAX: usize = 4096;
     /// Records of one SPIFFE ID at most; the most recently seen ones stay.
@@ -95,8 +92,15 @@ pub struct BundleBounds {
 }
 
 impl BundleBounds {
-    /// Feature level from which on an upstream without JWT or WIT keys does not lower the limits.
-    pub const TOPMOST_LEVEL: u32 = 14;
+    /// The limits of a topmost cluster: 500 departments with three keys each, or fewer departments
+    /// that also publish the keys of their downstream clusters.
+    pub const TOPMOST: Self = Self {
+        count: 2560,
+        bytes: 1 << 20,
+        published_by_one: 256,
+        published: 2048,
+        published_bytes: 3 << 18,
+    };
 
     /// The limits of a cluster whose trust bundle has these `authorities` besides its own.
     ///
@@ -107,40 +111,16 @@ impl BundleBounds {
         cluster: &Cluster,
         mut authorities: impl Iterator<Item = &'a BundleAuthority>,
     ) -> Self {
-        let bounds = Self::at(cluster.feature_level);
         let is_upstream_key =
             |known: &BundleAuthority| known.upstream && known.kind().signs_tokens();
-        let publishes_upstream = cluster.upstream.is_some()
-            && (cluster.feature_level < Self::TOPMOST_LEVEL || authorities.any(is_upstream_key));
+        let publishes_upstream = cluster.upstream.is_some() && authorities.any(is_upstream_key);
         match publishes_upstream {
             true => Self {
                 published_by_one: 64,
                 published: 192,
-                ..bounds
+                ..Self::TOPMOST
             },
-            false => bounds,
-        }
-    }
-
-    /// The limits of a topmost cluster at a feature level. Every member must apply the same ones.
-    pub const fn at(feature_level: u32) -> Self {
-        if feature_level < SyncUpstream::FEATURE_LEVEL {
-            return Self {
-                count: 512,
-                bytes: 1 << 20,
-                published_by_one: 16,
-                published: 256,
-                published_bytes: 1 << 19,
-            };
-        }
-        // 500 departments with three keys each, or fewer departments that also publish the keys of
-        // their downstream clusters.
-        Self {
-            count: 2560,
-            bytes: 1 << 20,
-            published_by_one: 256,
-            published: 2048,
-            published_bytes: 3 << 18,
+            false => Self::TOPMOST,
         }
     }
 }

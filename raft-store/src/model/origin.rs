@@ -1,4 +1,4 @@
-//! What admitted a host or a person, and which of these ways a lock closes. Since feature level 24.
+//! What admitted a host or a person, and which of these ways a lock closes.
 
 use std::borrow::Borrow;
 use std::fmt;

@@ -28,9 +28,6 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Feature level of policies, and of the rules that came with them.
-    pub const FEATURE_LEVEL: u32 = 17;
-
     const CHANGES_DEFAULT_MIN: u32 = 20_000;
 }
 

@@ -1,4 +1,4 @@
-//! When an agent whose SVID has expired may return with the key of that SVID. Since feature level 17.
+//! When an agent whose SVID has expired may return with the key of that SVID.
 
 use prost::Message;
 
@@ -20,8 +20,7 @@ pub struct DownstreamMember {
     /// That cluster has removed the node.
     #[prost(bool, tag = "4")]
     pub removed: bool,
-    /// Its SVID is refused too. Not for the nodes from before a restore, which may have been a drill. Since
-    /// feature level 22.
+    /// Its SVID is refused too. Not for the nodes from before a restore, which may have been a drill.
     #[prost(bool, tag = "5")]
     pub refused: bool,
 }

@@ -1,4 +1,4 @@
-//! Sets: objects that are declared and applied together. Since feature level 15.
+//! Sets: objects that are declared and applied together.
 
 use prost::Message;
 
@@ -14,9 +14,4 @@ pub struct Set {
     /// Number of its objects.
     #[prost(uint64, tag = "3")]
     pub objects: u64,
-}
-
-impl Set {
-    /// Feature level of sets.
-    pub const FEATURE_LEVEL: u32 = 15;
 }

@@ -55,10 +55,10 @@ pub struct Swarm {
     /// Allowed scopes.
     #[prost(string, repeated, tag = "16")]
     pub scopes: Vec<String>,
-    /// Agents must bind their proof tokens to the request. Since feature level 11.
+    /// Agents must bind their proof tokens to the request.
     #[prost(bool, tag = "17")]
     pub require_bound_proofs: bool,
-    /// The users for whom its agents can act. Since feature level 16.
+    /// The users for whom its agents can act.
     #[prost(message, optional, tag = "18")]
     pub users: Option<SwarmUsers>,
 }
@@ -75,7 +75,7 @@ pub struct SwarmUsers {
     /// Scopes that only identities with a user's token get.
     #[prost(string, repeated, tag = "3")]
     pub scopes: Vec<String>,
-    /// The claim that names a user; empty for `sub`. Since feature level 17.
+    /// The claim that names a user; empty for `sub`.
     #[prost(string, tag = "4")]
     pub claim: String,
 }
@@ -111,11 +111,11 @@ pub struct SwarmQuota {
     #[prost(message, repeated, tag = "3")]
     pub shares: Vec<Share>,
     /// Unix second by which the identities of all earlier shares end, and those of deleted swarms
-    /// below this prefix. Since feature level 11.
+    /// below this prefix.
     #[prost(int64, tag = "4")]
     pub last_end: i64,
     /// By the path of a user, the Unix second of the last revocation. Earlier tokens of the user stay refused
-    /// after it has ended. The empty path stands for all users. Since feature level 17.
+    /// after it has ended. The empty path stands for all users.
     #[prost(btree_map = "string, int64", tag = "5")]
     pub revoked_users: std::collections::BTreeMap<String, i64>,
 }
@@ -187,12 +187,11 @@ pub struct Revocation {
     /// Unix second by which no verifier accepts a credential of these identities anyway.
     #[prost(int64, tag = "4")]
     pub until: i64,
-    /// SPIFFE ID of the minter whose limit it counts toward; empty for an administrator. Since
-    /// feature level 11.
+    /// SPIFFE ID of the minter whose limit it counts toward; empty for an administrator.
     #[prost(string, tag = "5")]
     pub minter: String,
     /// Unix second at which it was withdrawn; 0 while it is in force. The record stays until it ends,
-    /// so that agents that connect later learn of the withdrawal. Since feature level 11.
+    /// so that agents that connect later learn of the withdrawal.
     #[prost(int64, tag = "6")]
     pub withdrawn_at: i64,
 }

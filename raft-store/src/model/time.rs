@@ -9,7 +9,6 @@ use prost::Message;
 
 use super::Cluster;
 use crate::apply::clock::AGREE_WITHIN_MS;
-use crate::command::SHORT_FAULTS_LEVEL;
 
 /// Running time after which a jump counts as time that has really passed.
 const SETTLES_AFTER_MS: i64 = 86_400_000;
@@ -132,7 +131,7 @@ impl ClusterTime {
     }
 }
 
-/// How the cluster's date relates to its running time. Since feature level 23.
+/// How the cluster's date relates to its running time.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Timeline {
     /// See [`RunningTime`].
@@ -217,7 +216,7 @@ impl Cluster {
 
     /// The timeline after a command with this date; `None` while running time is not counted.
     pub(crate) fn timeline_at(&self, unix_ms: i64, running: RunningTime) -> Option<Timeline> {
-        let begins = self.feature_level >= SHORT_FAULTS_LEVEL && running.0 > 0;
+        let begins = self.is_founded() && running.0 > 0;
         let first = begins.then(|| Timeline {
             running_ms: running.0,
             jumps: Vec::new(),

@@ -103,6 +103,11 @@ impl SnapshotFile {
         Ok(self.inner.whole.get_or_init(|| header).clone())
     }
 
+    /// See [`super::cluster`].
+    pub(crate) fn cluster(&self) -> Result<crate::model::Cluster, StoreError> {
+        super::cluster(self.open()?)
+    }
+
     fn open(&self) -> Result<BufReader<File>, StoreError> {
         let file = File::open(self.path())
             .map_err(|e| StoreError::corrupt(format!("snapshot {}: {e}", self.path().display())))?;

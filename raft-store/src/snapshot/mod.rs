@@ -15,8 +15,9 @@ use prost::Message;
 pub use file::{RowSink, SnapshotFile, Snapshots};
 pub use survey::{Survey, inspect, verify};
 
+use crate::model::Cluster;
 use crate::store::StoreError;
-use crate::view::Writes;
+use crate::view::{Table, Writes, meta};
 
 const MAGIC: &[u8; 8] = b"CHNCSN01";
 /// Bytes of rows after which a frame is closed.
@@ -249,6 +250,16 @@ pub fn applied_index(mut input: impl Read) -> Result<u64, StoreError> {
         .header
         .ok_or_else(|| bad("no header"))?;
     Ok(crate::codec::decode_log_id(&header.applied)?.index)
+}
+
+/// The cluster's record in a snapshot stream; empty if it is not founded. Reads only the first rows.
+pub(crate) fn cluster(mut input: impl Read) -> Result<Cluster, StoreError> {
+    read_magic(&mut input)?;
+    let _header = read_payload(&mut input)?;
+    let key = Table::Meta.key(meta::CLUSTER);
+    let first = Frame::unpack(&read_payload(&mut input)?)?.rows;
+    let row = first.into_iter().find(|row| row.key == key);
+    crate::view::decode(Table::Meta, &row.unwrap_or_default().value)
 }
 
 /// Checks that a snapshot stream is complete and unchanged, without decoding its rows: several

@@ -10,7 +10,7 @@ use crate::feed::ChangeKind;
 use crate::model::Invitation;
 use crate::model::Invited;
 use crate::model::{
-    Agent, Binding, ChildHealth, Department, Entry, Estate, JoinToken, Policy, Selector, SignIn,
+    Agent, Binding, ChildHealth, Department, Entry, Estate, JoinToken, Selector, SignIn,
 };
 use crate::standing::administrator_path;
 use crate::store::StoreError;
@@ -72,7 +72,7 @@ impl Txn<'_> {
         }
         // A later department of this name must not see or lift its locks.
         for mut lock in self.locks()? {
-            if lock.department == name && self.has_stricter_rules()? {
+            if lock.department == name {
                 lock.department.clear();
                 self.put_lock(&lock);
             }
@@ -209,12 +209,7 @@ impl Txn<'_> {
     /// the same name takes precedence.
     pub fn department_with_roles(&self) -> Result<Option<Department>, StoreError> {
         Ok(match self.estate()?.department {
-            Some(own)
-                if self.feature_level()? >= Policy::FEATURE_LEVEL
-                    && self.department(&own.name)?.is_none() =>
-            {
-                Some(own)
-            }
+            Some(own) if self.department(&own.name)?.is_none() => Some(own),
             _ => None,
         })
     }

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use super::{Table, Txn, authority_key, decode, parent_key, text};
-use crate::command::SWARMS_LEVEL;
 use crate::feed::ChangeKind;
 use crate::model::{BundleAuthority, Entry, FederatedBundle, FederationRelationship};
 use crate::store::StoreError;
@@ -20,15 +19,10 @@ impl Txn<'_> {
     }
 
     /// Inserts or replaces a bundle.
-    pub fn put_federated_bundle(&mut self, mut bundle: FederatedBundle) -> Result<(), StoreError> {
-        if self.feature_level()? < SWARMS_LEVEL {
-            // Older members would drop them.
-            bundle.wit_authorities.clear();
-        }
+    pub fn put_federated_bundle(&mut self, bundle: FederatedBundle) {
         let name = bundle.trust_domain.as_bytes();
         self.put(Table::FederatedBundles, name, &bundle);
         self.changed(ChangeKind::FederatedBundleSet(bundle.trust_domain));
-        Ok(())
     }
 
     /// Removes a bundle. The caller must have changed the entries that federate with it.

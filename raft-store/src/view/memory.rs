@@ -54,11 +54,7 @@ impl Txn<'_> {
         let memory = RequestMemory {
             log_index: self.log_index,
             outcome,
-            applied_at: if self.has_stricter_rules()? {
-                self.now()
-            } else {
-                0
-            },
+            applied_at: if self.is_founded()? { self.now() } else { 0 },
         };
         self.put(Table::Requests, &request_key(id), &memory);
         self.put(Table::RequestOrder, &self.log_index.to_be_bytes(), id);
@@ -83,7 +79,7 @@ impl Txn<'_> {
         let oldest_kept = self.log_index.saturating_sub(keep);
         // Remove more than one for each new one, so that the memory shrinks back to its limit.
         let mut until = oldest_kept.min(first.saturating_add(FORGET_MAX)).max(first);
-        if self.log_index.is_multiple_of(SWEEP_EVERY) && self.has_stricter_rules()? {
+        if self.log_index.is_multiple_of(SWEEP_EVERY) && self.is_founded()? {
             until = self.first_recent_request(until)?;
         }
         for index in first..until {

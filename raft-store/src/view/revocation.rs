@@ -1,11 +1,8 @@
-//! Revocations in swarms. From feature level 11 a path has at most one, and they have two indexes.
-
-use std::collections::BTreeMap;
+//! Revocations in swarms. A path has at most one, and they have two indexes.
 
 use chancery_identity::swarm::ancestors;
 
 use super::{Table, Txn, decode, parent_key};
-use crate::command::SWARM_GUARDS_LEVEL;
 use crate::feed::ChangeKind;
 use crate::model::Revocation;
 use crate::store::StoreError;
@@ -14,8 +11,7 @@ use crate::store::StoreError;
 const ALL: usize = usize::MAX / 4;
 
 impl Txn<'_> {
-    /// The revocation of exactly this path, which may have ended or be withdrawn. Always `None` below
-    /// feature level 11.
+    /// The revocation of exactly this path, which may have ended or be withdrawn.
     pub fn revocation(&self, path: &str) -> Result<Option<Revocation>, StoreError> {
         match self.get_bytes(Table::RevocationPath, path.as_bytes())? {
             Some(key) => self.get(Table::Revocations, &key),
@@ -41,18 +37,16 @@ impl Txn<'_> {
         Ok(ends.filter(|until| *until >= self.now()).count() as u64)
     }
 
-    /// Inserts a revocation. From feature level 11 it replaces that of the same path.
+    /// Inserts a revocation, which replaces that of the same path.
     pub fn put_revocation(&mut self, revocation: &Revocation) -> Result<(), StoreError> {
         let key = revocation_key(revocation);
-        if self.feature_level()? >= SWARM_GUARDS_LEVEL {
-            if let Some(before) = self.revocation(&revocation.path)? {
-                self.remove_revocation(&before)?;
-            }
-            let path = revocation.path.as_bytes();
-            self.put_bytes(Table::RevocationPath, path, key.clone());
-            if let Some(key) = minter_key(revocation) {
-                self.put_bytes(Table::RevocationMinter, &key, Vec::new());
-            }
+        if let Some(before) = self.revocation(&revocation.path)? {
+            self.remove_revocation(&before)?;
+        }
+        let path = revocation.path.as_bytes();
+        self.put_bytes(Table::RevocationPath, path, key.clone());
+        if let Some(key) = minter_key(revocation) {
+            self.put_bytes(Table::RevocationMinter, &key, Vec::new());
         }
         self.put(Table::Revocations, &key, revocation);
         self.changed(ChangeKind::RevocationAdded);
@@ -78,28 +72,9 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Indexes the revocations from before feature level 11. Of each path it keeps the one that ends
-    /// last.
-    pub fn index_revocations(&mut self) -> Result<(), StoreError> {
-        let mut by_path = BTreeMap::new();
-        for (key, bytes) in self.pairs(Table::Revocations, &[], ALL)? {
-            let revocation: Revocation = decode(Table::Revocations, &bytes)?;
-            if let Some(earlier) = by_path.insert(revocation.path, key) {
-                self.remove(Table::Revocations, &earlier);
-            }
-        }
-        self.change_cluster(|cluster| cluster.revocations = by_path.len() as u64)?;
-        for (path, key) in by_path {
-            self.put_bytes(Table::RevocationPath, path.as_bytes(), key);
-        }
-        Ok(())
-    }
-
     fn remove_revocation(&mut self, revocation: &Revocation) -> Result<(), StoreError> {
         self.remove(Table::Revocations, &revocation_key(revocation));
-        if self.feature_level()? >= SWARM_GUARDS_LEVEL {
-            self.remove(Table::RevocationPath, revocation.path.as_bytes());
-        }
+        self.remove(Table::RevocationPath, revocation.path.as_bytes());
         if let Some(key) = minter_key(revocation) {
             self.remove(Table::RevocationMinter, &key);
         }

@@ -240,7 +240,7 @@ impl Operator {
                 ProposeError::NoLeader
                 | ProposeError::Busy
                 | ProposeError::NoRoom(_)
-                | ProposeError::Level { .. },
+                | ProposeError::Level(_),
             )) => Attempt::NotWritten,
             Some(Err(ProposeError::Unknown | ProposeError::Stopped(_))) | None => Attempt::Unknown,
         }

@@ -238,7 +238,7 @@ async fn write(
             ProposeError::NoLeader
             | ProposeError::Busy
             | ProposeError::NoRoom(_)
-            | ProposeError::Level { .. },
+            | ProposeError::Level(_),
         )) => {
             observer.see(&Event::NotWritten { call: &call });
         }

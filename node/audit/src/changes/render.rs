@@ -2,9 +2,8 @@
 
 use chancery_audit_log::read::Change;
 use chancery_audit_log::{Events, Timestamp};
-use chancery_raft_store::Actor;
 use chancery_raft_store::journal::{Gap, Record};
-use chancery_raft_store::model::AuditCheckpoint;
+use chancery_raft_store::{Actor, migrate};
 use chancery_telemetry::{AUDIT_COPY, AUDIT_TARGET};
 use serde_json::value::RawValue;
 
@@ -137,13 +136,8 @@ fn add(events: &mut Events, record: &Record, change: &Described, place: Place) {
     };
     let actor = match &record.actor {
         Some(actor) => actor.id.as_str(),
-        None if record.feature_level == 0
-            || record.feature_level >= AuditCheckpoint::FEATURE_LEVEL =>
-        {
-            Actor::AUTOMATIC
-        }
-        // A member of an older version may have received the call, or have been the leader.
-        None => "unknown",
+        None if migrate::may_lack_actor(record) => "unknown",
+        None => Actor::AUTOMATIC,
     };
     let of_call = |field: fn(&Actor) -> &str| {
         record

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_api::chancery::peer::v1::bootstrap_server::Bootstrap;
 use chancery_grpc_service::grpc_service;
-use chancery_raft_store::command::{AdmitMember, Command, FEATURE_LEVEL, Refusal};
+use chancery_raft_store::command::{AdmitMember, Command, Refusal};
 use chancery_transport::{PeerConnection, PeerTls, PinPolicy, Role, proof, verify_proof};
 use tonic::{Request, Response, Status};
 
@@ -251,11 +251,6 @@ impl Bootstrap for Admission {
                  upgrade it first",
                 asked.version, asked.feature_level
             )));
-        }
-        if by_token && level < FEATURE_LEVEL {
-            return Err(Status::unavailable(
-                "some members do not support node tokens yet: the upgrade of the cluster is not complete",
-            ));
         }
         if asked.lacks_token {
             let directory = self.consensus.registry().read();

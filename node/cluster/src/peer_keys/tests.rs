@@ -32,7 +32,7 @@ fn state(members: u8, further: Vec<Command>) -> Directory {
         trust_domain: "example.org".into(),
         founder: Some(admission(1)),
         founding_peers: vec!["n1:1".into()],
-        feature_level: 1,
+        feature_level: chancery_raft_store::command::FEATURE_LEVEL,
         ..Found::default()
     })];
     commands.extend((2..=members).map(|n| Command::AdmitMember(admission(n))));

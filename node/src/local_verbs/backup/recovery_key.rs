@@ -178,7 +178,7 @@ fn wait_for_members(config: &Config, id: &str, host: &mut Host<'_>) -> anyhow::R
             None => {
                 let ids = Vec::from_iter(others.into_iter().map(|member| member.id)).join(", ");
                 return Ok(format!(
-                    "These nodes do not answer or run an older version, and will use the key after their next start: {ids}\n"
+                    "These nodes do not answer, and will use the key after their next start: {ids}\n"
                 ));
             }
         }

@@ -11,7 +11,6 @@ impl Confinement {
     pub(in crate::apply) fn lock_owner(&self, txn: &Txn<'_>, lock: &Lock) -> Verdict<LockOwner> {
         // The lock of an evicted host still closes its origin, so it must be possible to extend it.
         if self.of_departments().is_none()
-            && txn.feature_level()? >= crate::command::ORIGINS_LEVEL
             && txn
                 .locks_of(lock.kind(), &lock.target)?
                 .iter()

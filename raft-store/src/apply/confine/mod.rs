@@ -83,8 +83,6 @@ struct Member {
     own: String,
     /// Paths that have rights beyond the caller's, other than by an entry.
     privileged: Vec<String>,
-    /// Whether the paths below `/chancery` are refused. The empty prefix of an isolated department contains them.
-    reserves_paths: bool,
     search: RefCell<entries::Search>,
 }
 
@@ -189,7 +187,6 @@ impl Member {
             departments,
             own,
             privileged: principal.admin_paths.clone(),
-            reserves_paths: txn.has_stricter_rules()?,
             search: RefCell::default(),
         };
         let ids = ids_with_rights_beyond(txn, &member.rights, |prefix| {
@@ -294,7 +291,8 @@ impl Member {
     /// The department of a path, if the caller has the right there.
     fn having(&self, right: Right, path: &str) -> Option<&Department> {
         let department = self.departments.iter().find(|d| d.contains(path));
-        let is_reserved = self.reserves_paths && path.split('/').nth(1) == Some("chancery");
+        // The empty prefix of an isolated department contains these paths.
+        let is_reserved = path.split('/').nth(1) == Some("chancery");
         department.filter(|d| self.rights.within(right, &d.name) && !is_reserved)
     }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Member, Stop, Verdict};
-use crate::command::ORIGINS_LEVEL;
 use crate::model::{Department, Entry, Selector};
 use crate::reach::Hosts;
 use crate::view::Txn;
@@ -18,7 +17,7 @@ impl Member {
         department: &Department,
         entry: &Entry,
     ) -> Verdict<Vec<String>> {
-        if department.name == self.own || txn.feature_level()? < ORIGINS_LEVEL {
+        if department.name == self.own {
             return Ok(Vec::new());
         }
         let search = &mut self.search.borrow_mut().reach;

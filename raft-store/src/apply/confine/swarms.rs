@@ -71,11 +71,10 @@ impl Member {
         // The nodes send requests to this URL.
         if let Some(issuer) = draft.user_issuer() {
             // With a claim that users can edit, an editor could name any user.
-            let takes_any_claim = !txn.has_stricter_rules()?;
             let has_it = |swarm: &Swarm| {
                 department.contains(&swarm.prefix)
                     && swarm.user_issuer() == Some(issuer)
-                    && (takes_any_claim || user_claim(swarm) == user_claim(draft))
+                    && user_claim(swarm) == user_claim(draft)
             };
             if !txn.swarms()?.iter().any(has_it) {
                 return Err(breach(Rule::UserIssuer, issuer).into());

@@ -1,0 +1,115 @@
+//! The start of a server on a state from before the last release's feature level.
+
+use std::fs;
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail};
+use chancery_base::environment::{Clock as _, SystemClock};
+use chancery_raft_store::command::OLDEST_LEVEL;
+use chancery_raft_store::high_water::{HighWater, HighWaterError};
+use chancery_raft_store::identity_record::IdentityRecord;
+use chancery_raft_store::migrate::{self, OlderState};
+use chancery_raft_store::store::Store;
+use chancery_server_config::Config;
+
+use super::exchange::{DataDir, failed, step};
+use super::new_store;
+use super::recovery::lost_data;
+use crate::app::{LockedDataDir, open_snapshots, open_store};
+
+/// The release that opens every older state, and raises it to [`OLDEST_LEVEL`].
+const BRIDGE_VERSION: &str = "0.5.0";
+/// Most log entries that an error lists.
+const LISTED_MAX: usize = 10;
+const RUNBOOK: &str = "docs/runbooks/upgrade.md#from-a-version-before-050";
+
+/// Migrates the state in the data directory if it is below [`OLDEST_LEVEL`]. The old state is kept.
+///
+/// # Errors
+/// The cluster has other members, or the migration could lose a write. The state is unchanged.
+pub(crate) fn migrate_older_state(
+    config: &Config,
+    lock: Arc<LockedDataDir>,
+    record: &IdentityRecord,
+) -> anyhow::Result<()> {
+    if !record.store_made {
+        return Ok(());
+    }
+    let dir = &config.data_dir;
+    let old = open_store(dir)?;
+    let old_snapshots = open_snapshots(dir)?;
+    let older = migrate::older_state(&old, &old_snapshots).map_err(|cause| {
+        let path = dir.clone();
+        HighWaterError::Failed { path, cause }
+    })?;
+    let Some(older) = older else {
+        return Ok(());
+    };
+    let refusal = format!(
+        "nothing was changed: the data directory {} is at feature level {}, and this version needs {OLDEST_LEVEL}",
+        dir.display(),
+        older.level
+    );
+    if older.members.iter().any(|id| *id != record.node_id) {
+        bail!("{refusal}. {}", ways_for_several_members(&older));
+    }
+    if let Some(what) = lost_data(dir, record, &old)? {
+        let path = dir.clone();
+        return Err(HighWaterError::Store { path, what }.into());
+    }
+
+    tracing::info!(
+        "migrating the state from feature level {} to {OLDEST_LEVEL}",
+        older.level
+    );
+    let data_dir = DataDir::locked(dir, lock);
+    let staged = data_dir.stage()?;
+    let uncertain = {
+        let (store, snapshots) = new_store(&staged)?;
+        let store: Arc<dyn Store> = Arc::new(store);
+        migrate::only_member(&old, &old_snapshots, &store, &snapshots)
+            .with_context(|| format!("{refusal}, but the migration has failed"))?
+    };
+    drop(old);
+    if !uncertain.is_empty() {
+        let listed = uncertain.iter().take(LISTED_MAX).map(ToString::to_string);
+        bail!(
+            "{refusal}. The server stopped before it had applied its whole log, and this version's rules may give {} of \
+             the remaining log entries another result: {}. Either start version {BRIDGE_VERSION} or the previous \
+             version once, which applies them by the old rules, and stop it again. Or run `chancery cluster recover`, \
+             which applies them by the new rules and lists each result. See {RUNBOOK}",
+            uncertain.len(),
+            Vec::from_iter(listed).join("; ")
+        );
+    }
+    // With these two files, the older version can start from the folder with the old state.
+    for path in [IdentityRecord::path, HighWater::path] {
+        step();
+        if path(dir).exists() {
+            fs::copy(path(dir), path(staged.path())).map_err(failed("cannot copy", &path(dir)))?;
+        }
+    }
+    staged.keep_other_files()?;
+    let kept_in = data_dir.exchange(staged, SystemClock.now_unix_ms(), &record.cluster_id)?;
+    tracing::warn!(
+        target: "chancery::audit",
+        event = "state_migrated",
+        from_level = older.level,
+        to_level = OLDEST_LEVEL,
+        log_index = older.last,
+        folder = %kept_in.unwrap_or_default().display(),
+    );
+    Ok(())
+}
+
+fn ways_for_several_members(older: &OlderState) -> String {
+    format!(
+        "The cluster has {} members, whose states would differ if each migrated its own. Without an outage: run version \
+         {BRIDGE_VERSION} on all members until `chancery cluster status -output json` shows feature_level \
+         {OLDEST_LEVEL}, then upgrade again. Without that version: stop all members, and run `chancery cluster \
+         recover` on each to see its log position. Repeat it with -yes on the one with the highest, and invite the others \
+         again. If the other members already run this version, only this directory is outdated: run `chancery cluster \
+         rejoin -yes` here instead. See {RUNBOOK}",
+        older.members.len()
+    )
+}
