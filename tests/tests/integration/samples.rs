@@ -1,23 +1,23 @@
 //! Opens data that released versions wrote. `docs/contributing/releasing.md` names the commit of
 //! each released feature level.
 
+mod releases;
+
 use std::fs::File;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, ensure};
-use chancery_raft_store::command::FEATURE_LEVEL;
+use chancery_raft_store::command::{FEATURE_LEVEL, OLDEST_LEVEL};
 use chancery_raft_store::model::Cluster;
 use chancery_raft_store::store::rocks::RocksStore;
 use chancery_raft_store::store::{Batch, Column, Durability, Reader as _, Store as _};
 use chancery_raft_store::view::{Table, meta};
-use chancery_tests::cluster::{Ports, bin_dir, eventually, root, text};
+use chancery_tests::cluster::{LIMIT, Ports, bin_dir, eventually, root, text};
 use chancery_tests::faults;
 use prost::Message as _;
 use rustix::fs::{FlockOperation, flock};
 use serde_json::Value;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Content of an archive in `tests/samples`: the data of a one-node cluster.
 struct Sample {
@@ -780,13 +780,18 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,
-                LEVEL_9.archive
+                LEVEL_9.archive,
+                // `releases` opens these.
+                "release-0.1.0.tar.gz",
+                "release-0.2.0.tar.gz",
+                "release-0.3.0.tar.gz",
+                "release-0.4.0.tar.gz",
+                "release-0.5.0.tar.gz",
             ],
         "{archives:?}"
     );
     let page = std::fs::read_to_string(root().join("docs/reference/releases.md"))?;
-    // The first release has level 6.
-    for level in 6..=FEATURE_LEVEL {
+    for level in OLDEST_LEVEL..=FEATURE_LEVEL {
         ensure!(
             page.contains(&format!("\n| {level} | ")),
             "docs/reference/releases.md has no row for feature level {level}"
