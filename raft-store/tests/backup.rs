@@ -1,18 +1,19 @@
 //! A backup contains the state at one log position, and any damage is detected.
 
+mod older;
 mod recover;
 mod restore;
-mod withdrawals;
 
+use std::io::Cursor;
 use std::sync::Arc;
 
 use chancery_raft_store::command::{
     ActivateAgents, Activation, AttestAgent, BeginKey, ClaimLogin, CreateEntries, CreateJoinToken,
     EntryFields, EntryUpdate, FEATURE_LEVEL, LoginEnd, RecordAuthority, RenewAgent, SettleLogin,
-    UpdateEntries,
+    UpdateEntries, VoterClock,
 };
 use chancery_raft_store::epoch::{
-    Begun, EpochParameters, GAP, Lifetimes, begin_from_backup, begin_from_replay, replay, survivor,
+    Begun, EpochParameters, GAP, Lifetimes, begin_from_backup, begin_from_replay,
 };
 use chancery_raft_store::log::LogStore;
 use chancery_raft_store::machine::BackupMaker;
@@ -23,6 +24,7 @@ use chancery_raft_store::model::{
 };
 use chancery_raft_store::snapshot::{self, Encoder, Header, Origin, Snapshots};
 use chancery_raft_store::store::{Batch, Column, Durability, Store};
+use chancery_raft_store::survivor::{replay, survivor};
 use chancery_raft_store::types::LogEntry;
 use chancery_raft_store::view::{Table, meta};
 use chancery_raft_store::{Command, Proposal, Registry, RequestId, StateMachine, codec};
@@ -264,7 +266,7 @@ fn restored_with(backup: &[u8], beginning: &EpochParameters) -> (Node, Begun) {
     let store: Arc<dyn Store> = Arc::new(ModelStore::default());
     let dir = tempfile::tempdir().unwrap();
     let snapshots = Snapshots::open(&dir.path().join(SNAPSHOTS)).unwrap();
-    let begun = begin_from_backup(&*store, &snapshots, backup, beginning).unwrap();
+    let begun = begin_from_backup(&*store, &snapshots, Cursor::new(backup), beginning).unwrap();
     let (machine, registry) = machine(&store, dir.path());
     let node = Node {
         dir,

@@ -8,11 +8,10 @@ mod requests;
 use std::collections::BTreeMap;
 
 use chancery_raft_store::apply::apply;
-use chancery_raft_store::command::{FEATURE_LEVEL, RaiseFeatureLevel};
 use chancery_raft_store::model::Department;
 use chancery_raft_store::store::{Row, StoreError};
 use chancery_raft_store::view::{Guarded, Table, View, Writes};
-use chancery_raft_store::{Command, Directory, Outcome, Proposal, Refusal};
+use chancery_raft_store::{Directory, Outcome, Proposal, Refusal};
 
 use self::model::{Answer, Model};
 use self::requests::{Dice, Request};
@@ -87,13 +86,7 @@ fn apply_for_100_000_random_requests_agrees_with_the_model() {
     let mut seen: BTreeMap<(String, Answer), usize> = BTreeMap::new();
     for seed in 0..SEEDS {
         let (mut node, mut model, mut dice) = (Node::default(), Model::default(), Dice(seed));
-        let level = Command::RaiseFeatureLevel(RaiseFeatureLevel {
-            level: FEATURE_LEVEL,
-        });
-        for command in [found("cluster"), level]
-            .into_iter()
-            .chain(requests::set_up())
-        {
+        for command in [found("cluster")].into_iter().chain(requests::set_up()) {
             node.propose(&at(requests::NOW_MS, command))
                 .accepted()
                 .unwrap();

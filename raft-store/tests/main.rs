@@ -24,24 +24,33 @@ mod high_water;
 #[cfg(test)]
 mod journal;
 #[cfg(test)]
+mod migrate;
+#[cfg(test)]
+mod recorded_logs;
+#[cfg(test)]
 mod replay;
+#[cfg(test)]
+mod sampled_agents;
 #[cfg(test)]
 mod sampled_commands;
 #[cfg(test)]
 mod sampled_departments;
-mod sampled_level_18;
-mod sampled_level_19;
-mod sampled_level_20;
-mod sampled_level_21;
-mod sampled_level_22;
-mod sampled_level_23;
-mod sampled_level_24;
+#[cfg(test)]
+mod sampled_faults;
+#[cfg(test)]
+mod sampled_invitations;
+#[cfg(test)]
+mod sampled_locks;
+#[cfg(test)]
+mod sampled_origins;
 #[cfg(test)]
 mod sampled_records;
 #[cfg(test)]
 mod sampled_returns;
 #[cfg(test)]
 mod sampled_sets;
+#[cfg(test)]
+mod sampled_signing_requests;
 #[cfg(test)]
 mod sampled_swarms;
 #[cfg(test)]

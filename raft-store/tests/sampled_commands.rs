@@ -8,9 +8,9 @@ use chancery_raft_store::command::{
     NoteHolders, ProveAuthority, PruneAgents, PruneAuthorities, PruneBundle, PruneChildren,
     PruneEntries, PruneHolders, PruneJoinTokens, RaiseFeatureLevel, RecordAuthority,
     RecordCheckpoints, RecordDownstreamCa, RecordServerSvid, RelationshipDraft, RelationshipFields,
-    Relationships, RemoveMember, RenewAgent, Renewal, ReportRenewals, RetireAuthorities,
-    RetireChild, SetAgentVersion, SetAuthorityScope, SetClock, SetIssuanceMode, SettleLogin,
-    SyncUpstream, TrustDomains, UpdateEntries, UpdateFederatedBundles, UpdateRelationships,
+    Relationships, RemoveMember, RenewAgent, ReportRenewals, RetireAuthorities, RetireChild,
+    SetAgentVersion, SetAuthorityScope, SetClock, SetIssuanceMode, SettleLogin, SyncUpstream,
+    TrustDomains, UpdateEntries, UpdateFederatedBundles, UpdateRelationships,
 };
 use chancery_raft_store::model::{
     AuthorityKind, AuthorityScope, BundleAuthority, Entry, IssuanceMode, JoinToken,
@@ -318,15 +318,7 @@ pub(crate) fn holding() -> [Command; 3] {
                 },
             ],
         }),
-        Command::ReportRenewals(ReportRenewals {
-            node_id: 2,
-            renewals: vec![Renewal {
-                authority: Some(authority()),
-                path: agent_path().path,
-                item: 0x0102_0304_0506_0708,
-                asked_at: 1_800_000_000,
-            }],
-        }),
+        Command::ReportRenewals(ReportRenewals {}),
         Command::PruneHolders(PruneHolders {
             keys: vec![vec![1, b'a', 0]],
         }),
@@ -434,10 +426,10 @@ pub(crate) fn commands() -> Vec<(String, Sample)> {
         .chain(crate::sampled_departments::commands())
         .chain(crate::sampled_sets::commands())
         .chain(crate::sampled_returns::commands())
-        .chain(crate::sampled_level_18::commands())
-        .chain(crate::sampled_level_19::commands())
-        .chain(crate::sampled_level_20::commands())
-        .chain(crate::sampled_level_23::commands());
+        .chain(crate::sampled_signing_requests::commands())
+        .chain(crate::sampled_invitations::commands())
+        .chain(crate::sampled_locks::commands())
+        .chain(crate::sampled_faults::commands());
     all.map(|command| {
         let name = format!("command-{}", command.name());
         let encode = |p: &Proposal| codec::encode_proposal(p);

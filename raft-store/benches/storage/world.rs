@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use chancery_raft_store::command::{AdmitMember, AttestAgent, CreateEntries, Found};
+use chancery_raft_store::command::{AdmitMember, AttestAgent, CreateEntries, FEATURE_LEVEL, Found};
 use chancery_raft_store::model::{Entry, Selector};
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::Store;
@@ -111,6 +111,7 @@ fn founding() -> [LogEntry; 2] {
         cluster_id: "bench".into(),
         trust_domain: "example.org".into(),
         founder: Some(founder),
+        feature_level: FEATURE_LEVEL,
         ..Found::default()
     };
     let membership = LogEntry {

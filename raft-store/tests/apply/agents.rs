@@ -1,7 +1,7 @@
 //! Agents: attestation, renewal, bans.
 
 use chancery_raft_store::command::{
-    ActivateAgents, Activation, AttestAgent, ImportBan, SetAgentVersion,
+    ActivateAgents, Activation, AttestAgent, ImportBan, RenewAgent, SetAgentVersion,
 };
 use chancery_raft_store::{Command, Refusal};
 
@@ -198,4 +198,22 @@ fn attest_new_known_agent_is_refused_until_it_is_evicted() {
     world.ok(Command::DeleteAgent(agent_path(AGENT)));
     world.ok(attest_new("4"));
     assert_eq!(world.agent(AGENT).unwrap().serial, "4");
+}
+
+#[test]
+fn renew_agent_with_a_replaced_svid_is_refused() {
+    let renew = |caller: &str, serial: &str| {
+        Command::RenewAgent(RenewAgent {
+            path: AGENT.into(),
+            serial: serial.into(),
+            caller_serial: caller.into(),
+            ..RenewAgent::default()
+        })
+    };
+    let mut world = World::new();
+    world.ok(attest(AGENT, "1"));
+    world.ok(renew("1", "2"));
+    world.ok(renew("2", "3"));
+    world.ok(activate(&["2"]));
+    assert_eq!(world.refused(renew("1", "4")), Refusal::NotFound);
 }

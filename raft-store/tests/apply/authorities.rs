@@ -345,7 +345,7 @@ fn prune_authorities_removes_a_day_after_expiry() {
     rotate(&mut world, 1, end);
     rotate(&mut world, 2, end + 1);
     rotate(&mut world, 3, end + 10 * DAY);
-    world.time_ms = START_MS + (DAY - 1) * 1000;
+    world.skip_to(START_MS + (DAY - 1) * 1000);
     assert_eq!(world.ok(prune(&[1, 2, 3])).removed, 0);
     world.time_ms = START_MS + DAY * 1000;
     let sequence = world.cluster().bundle_sequence;
@@ -389,7 +389,7 @@ fn prune_authorities_keeps_the_last_root() {
     let end = START_MS / 1000;
     rotate(&mut world, 1, end);
     rotate(&mut world, 2, end);
-    world.time_ms = START_MS + 3 * DAY * 1000;
+    world.skip_to(START_MS + 3 * DAY * 1000);
     assert_eq!(world.refused(prune(&[1, 2])), Refusal::LastAuthority);
     assert_eq!(world.ok(prune(&[1])).removed, 1);
     assert_eq!(world.refused(prune(&[2])), Refusal::LastAuthority);
@@ -426,7 +426,7 @@ fn prune_authorities_revoked_leaves_bundle_unchanged() {
         expires_at: end,
         ..draft(2)
     }));
-    world.time_ms = START_MS + 3 * DAY * 1000;
+    world.skip_to(START_MS + 3 * DAY * 1000);
     let sequence = world.cluster().bundle_sequence;
     let outcome = world.ok(prune(&[1]));
     assert_eq!((outcome.removed, outcome.pruned.len()), (1, 0));

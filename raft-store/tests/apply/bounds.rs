@@ -2,7 +2,7 @@
 
 use chancery_raft_store::command::{
     AppendBundle, AttestAgent, CreateEntries, DeleteEntries, EntryFields, EntryResult, EntryUpdate,
-    FEATURE_LEVEL, PruneAgents, PruneBundle, PruneEntries, UpdateEntries,
+    PruneAgents, PruneBundle, PruneEntries, UpdateEntries,
 };
 use chancery_raft_store::model::{AuthorityKind, BundleAuthority, BundleBounds, Entry, Selector};
 use chancery_raft_store::snapshot::ROW_BYTES_MAX;
@@ -145,9 +145,8 @@ fn outcome_of_largest_agent_pruning_fits_a_snapshot() {
 
 #[test]
 fn outcome_of_largest_bundle_pruning_fits_a_snapshot() {
-    const BOUNDS: BundleBounds = BundleBounds::at(FEATURE_LEVEL);
+    const BOUNDS: BundleBounds = BundleBounds::TOPMOST;
     let mut world = World::new();
-    world.change_cluster(|cluster| cluster.feature_level = FEATURE_LEVEL);
     let key = |n: usize| BundleAuthority {
         kind: AuthorityKind::Jwt.into(),
         id: format!("{n:0255}"),

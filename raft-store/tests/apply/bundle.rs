@@ -12,8 +12,7 @@ use crate::support::{Map, write_to};
 
 const DAY: i64 = 24 * 60 * 60;
 const NOW: i64 = START_MS / 1000;
-/// These tests use clusters of feature level 0.
-const BOUNDS: BundleBounds = BundleBounds::at(0);
+const BOUNDS: BundleBounds = BundleBounds::TOPMOST;
 
 fn root(id: &str, der: u8, expires_at: i64) -> BundleAuthority {
     BundleAuthority {
@@ -423,7 +422,7 @@ fn prune_bundle_removes_a_day_after_expiry() {
     assert_eq!(world.rows_but_clock(), rows);
     assert_eq!(world.cluster().bundle_sequence, sequence + 1);
     // Less may be requested.
-    world.time_ms += DAY * 1000;
+    world.skip_to(START_MS + DAY * 1000);
     assert_eq!(world.ok(prune(NOW - DAY)).pruned, []);
     assert_eq!(world.ok(prune(i64::MAX)).pruned.len(), 2);
 }

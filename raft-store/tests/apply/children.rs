@@ -1,8 +1,8 @@
 //! Downstream clusters: their records, and when their published keys leave the bundle.
 
 use chancery_raft_store::command::{
-    AppendBundle, AuthorityName, DepartmentName, FEATURE_LEVEL, NoteChild, ORIGINS_LEVEL,
-    PruneChildren, RecordDownstreamCa, RetireChild,
+    AppendBundle, AuthorityName, DepartmentName, NoteChild, PruneChildren, RecordDownstreamCa,
+    RetireChild,
 };
 use chancery_raft_store::model::{
     Authority, AuthorityKind, AuthorityStatus, BundleAuthority, BundleBounds, Child, DownstreamCa,
@@ -39,7 +39,6 @@ fn put_authority(world: &mut World, authority: &Authority) {
 /// servers.
 fn world() -> World {
     let mut world = World::new();
-    world.change_cluster(|cluster| cluster.feature_level = FEATURE_LEVEL);
     put_authority(&mut world, &authority(AuthorityKind::X509, "root"));
     put_authority(&mut world, &authority(AuthorityKind::Jwt, "own"));
     let downstream = |id: &str, path: &str| Entry {
@@ -428,7 +427,7 @@ fn bundle_has_room_for_keys_of_500_departments() {
 
 #[test]
 fn full_bundle_fits_a_stock_agents_message() {
-    let bounds = BundleBounds::at(FEATURE_LEVEL);
+    let bounds = BundleBounds::TOPMOST;
     // The encoding of a key and its other fields needs less than this.
     let encoded = bounds.bytes + bounds.count * 64;
     assert!(encoded < 2 << 20, "{encoded} bytes");
@@ -436,32 +435,20 @@ fn full_bundle_fits_a_stock_agents_message() {
 }
 
 #[test]
-fn older_feature_level_writes_no_child_fields() {
+fn published_key_and_downstream_ca_record_their_cluster() {
     let mut world = world();
-    let stored = |world: &mut World, level: u32| {
-        world.change_cluster(|cluster| cluster.feature_level = level);
-        world.ok(publish(
-            "/nested",
-            CLUSTER,
-            &format!("k{level}"),
-            NOW + HOUR,
-        ));
-        world.ok(ca("/nested", NOW + HOUR + i64::from(level)));
-        let keys = world.ask(|t| t.bundle_authorities_named(2, &format!("k{level}")));
-        let mut directory = Directory::default();
-        for (key, value) in &world.rows {
-            directory.absorb_row(key, Some(value)).unwrap();
-        }
-        let ca = directory
-            .downstream_cas()
-            .last()
-            .unwrap()
-            .cluster_id
-            .clone();
-        (keys[0].cluster_id.clone(), keys[0].recorded_at, ca)
-    };
-    assert_eq!(stored(&mut world, 4), (String::new(), 0, String::new()));
-    assert_eq!(stored(&mut world, 5), (CLUSTER.into(), NOW, CLUSTER.into()));
+    world.ok(publish("/nested", CLUSTER, "k", NOW + HOUR));
+    world.ok(ca("/nested", NOW + HOUR));
+    let keys = world.ask(|t| t.bundle_authorities_named(2, "k"));
+    assert_eq!(
+        (keys[0].cluster_id.as_str(), keys[0].recorded_at),
+        (CLUSTER, NOW)
+    );
+    let directory = super::standing::directory(&world);
+    assert_eq!(
+        directory.downstream_cas().last().unwrap().cluster_id,
+        CLUSTER
+    );
 }
 
 #[test]
@@ -512,17 +499,14 @@ fn publish_copy_of_own_key_is_refused() {
 }
 
 #[test]
-fn delete_department_from_level_24_removes_only_its_keys() {
-    for (level, kept) in [(ORIGINS_LEVEL - 1, "a b"), (ORIGINS_LEVEL, "b")] {
-        let mut world = world();
-        world.change_cluster(|cluster| cluster.feature_level = level);
-        let shop = super::departments::department("shop", "/shop", "");
-        world.ok(Command::CreateDepartment(shop.clone()));
-        world.ok(publish(&shop.server_path(), CLUSTER, "a", NOW + HOUR));
-        world.ok(publish("/other", CLUSTER, "b", NOW + HOUR));
-        world.ok(Command::DeleteDepartment(DepartmentName {
-            name: shop.name,
-        }));
-        assert_eq!(keys(&world).join(" "), kept);
-    }
+fn delete_department_removes_only_its_keys() {
+    let mut world = world();
+    let shop = super::departments::department("shop", "/shop", "");
+    world.ok(Command::CreateDepartment(shop.clone()));
+    world.ok(publish(&shop.server_path(), CLUSTER, "a", NOW + HOUR));
+    world.ok(publish("/other", CLUSTER, "b", NOW + HOUR));
+    world.ok(Command::DeleteDepartment(DepartmentName {
+        name: shop.name,
+    }));
+    assert_eq!(keys(&world).join(" "), "b");
 }

@@ -50,14 +50,6 @@ fn large_clock_step_needs_a_majority_of_voters() {
 }
 
 #[test]
-fn clock_step_at_level_0_is_unlimited() {
-    let mut world = World::new();
-    attest_at(&mut world, START_MS + 9 * HOUR_MS, &[])
-        .accepted()
-        .unwrap();
-}
-
-#[test]
 fn set_clock_back_continues_from_there() {
     let mut world = world(3);
     world.time_ms += HOUR_MS;

@@ -48,7 +48,7 @@ fn apply_set_deleting_new_entries_reads_a_linear_number_of_rows() {
             .collect::<Vec<_>>()
     };
     for earlier in [0, 4 * COUNT] {
-        let mut world = sets::world();
+        let mut world = World::new();
         world.ok(sets::command("s", 0, &all(SetAction::Create)));
         let passed = (0..earlier).map(|n| (format!("earlier-{n}"), 1)).collect();
         world.rows.extend(rows_of(&passed));

@@ -2,8 +2,8 @@
 
 use chancery_raft_store::apply::token_of_agent;
 use chancery_raft_store::command::{
-    AppendBundle, CreateSignIn, DepartmentName, EndSignIns, EnrolDepartment, FEATURE_LEVEL,
-    FederatedBundles, RaiseFeatureLevel, RecordDownstreamCa, Rule, SetDepartmentBundle, SyncEstate,
+    AppendBundle, CreateSignIn, DepartmentName, EndSignIns, EnrolDepartment, FederatedBundles,
+    RecordDownstreamCa, Rule, SetDepartmentBundle, SyncEstate,
 };
 use chancery_raft_store::model::{
     BundleAuthority, Department, DownstreamCa, Estate, FederatedBundle, Limits, SignIn,
@@ -13,14 +13,6 @@ use super::*;
 use crate::support::entry;
 
 const LAB: &str = "lab.test";
-
-fn world() -> World {
-    let mut world = World::new();
-    world.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel {
-        level: FEATURE_LEVEL,
-    }));
-    world
-}
 
 pub(super) fn department(name: &str, prefix: &str, trust_domain: &str) -> Department {
     let limits = Limits {
@@ -65,7 +57,7 @@ fn enrol(world: &mut World, token: &str) {
 
 /// A world with the isolated department `lab`, whose node has the entry `t1`.
 fn with_lab() -> World {
-    let mut world = world();
+    let mut world = World::new();
     world.ok(Command::CreateDepartment(department("lab", "", LAB)));
     enrol(&mut world, "t1");
     world
@@ -187,7 +179,7 @@ fn enrol_again_withdraws_unused_tokens_and_delete_removes_the_rest() {
 
 #[test]
 fn delete_department_with_an_entry_is_refused() {
-    let mut world = world();
+    let mut world = World::new();
     world.ok(Command::CreateDepartment(department("a", "/a", "")));
     world.create(vec![entry("1", "/p", "/a/x", &["a"])]);
     assert_eq!(
@@ -198,7 +190,7 @@ fn delete_department_with_an_entry_is_refused() {
 
 #[test]
 fn create_entries_in_a_department_cluster_obeys_the_record_for_every_caller() {
-    let mut world = world();
+    let mut world = World::new();
     world.ok(Command::SyncEstate(SyncEstate {
         department: Some(department("a", "/a", "")),
         ..SyncEstate::default()
@@ -246,7 +238,7 @@ fn create_entries_in_a_department_cluster_obeys_the_record_for_every_caller() {
 
 #[test]
 fn sync_estate_changes_revisions_only_for_other_trust_domains() {
-    let mut world = world();
+    let mut world = World::new();
     let federating = Entry {
         federates_with: vec![Estate::NAME.into()].into(),
         ..entry("1", "/p", "/x", &["a"])
@@ -291,7 +283,7 @@ fn sync_estate_changes_revisions_only_for_other_trust_domains() {
 
 #[test]
 fn create_sign_in_token_works_once_also_after_its_record_is_gone() {
-    let mut world = world();
+    let mut world = World::new();
     let record = |token, key, token_expires_at| SignIn {
         token_sha256: vec![token; 32],
         key_sha256: vec![key; 32],

@@ -522,3 +522,16 @@ fn delete_relationship_keeps_its_bundle() {
     assert_eq!(world.of(Table::Relationships), 0);
     assert!(world.bundle("a.test").is_some());
 }
+
+#[test]
+fn set_federated_bundles_stores_wit_authorities() {
+    let mut world = World::new();
+    let bundles = vec![FederatedBundle {
+        trust_domain: "other.org".into(),
+        wit_authorities: vec![BundleJwtKey::default()],
+        ..FederatedBundle::default()
+    }];
+    world.ok(Command::SetFederatedBundles(FederatedBundles { bundles }));
+    let stored = world.ask(|txn| txn.federated_bundle("other.org")).unwrap();
+    assert_eq!(stored.wit_authorities.len(), 1);
+}

@@ -3,8 +3,9 @@
 use chancery_raft_store::command::{
     CreateInvitation, CreateNodeToken, Principal, RedeemInvitation, Redemption, RevokeInvitation,
 };
-use chancery_raft_store::model::{Binding, Invitation, NodeToken, Role};
+use chancery_raft_store::model::{Binding, Invitation, LockKind, NodeToken, Role};
 
+use super::locks::{lock, set};
 use super::*;
 
 fn invite(principal: Option<Principal>) -> Command {
@@ -64,4 +65,22 @@ fn redeem_role_was_removed_and_given_again_is_refused() {
     world.ok(Command::Bind(role));
     assert_eq!(world.refused(redeem(2)), Refusal::TokenUnknown);
     assert_eq!(world.of(Table::NodeTokens), 0);
+}
+
+#[test]
+fn set_locks_inviter_without_a_role_loses_its_invitations() {
+    let mut world = World::new();
+    for (number, path) in [(1, "/boss"), (2, "/other")] {
+        let invitation = Invitation {
+            sha256: vec![number; 32],
+            inviter: lock(LockKind::Id, path).target,
+            ..Invitation::default()
+        };
+        world.ok(Command::CreateInvitation(CreateInvitation {
+            invitation,
+            ttl: 60,
+        }));
+    }
+    world.ok(set(lock(LockKind::Id, "/boss")));
+    assert_eq!(world.of(Table::Invitations), 1);
 }

@@ -1,7 +1,7 @@
 //! The issuance mode, and what counts as a proof in each mode.
 
 use chancery_raft_store::command::{
-    AuthorityName, BeginKey, Found, ProveAuthority, RecordAuthority, SetIssuanceMode,
+    AuthorityName, BeginKey, FEATURE_LEVEL, Found, ProveAuthority, RecordAuthority, SetIssuanceMode,
 };
 use chancery_raft_store::model::{Authority, AuthorityKind, IssuanceMode};
 use chancery_raft_store::{ChangeKind, Command, Refusal};
@@ -76,6 +76,7 @@ fn issuance_mode_initially_is_the_founders() {
         cluster_id: "cluster".into(),
         founder: Some(admission(1)),
         issuance_mode: IssuanceMode::Intermediate.into(),
+        feature_level: FEATURE_LEVEL,
         ..Found::default()
     }));
     assert_eq!(mode(&world), IssuanceMode::Intermediate);

@@ -2,7 +2,7 @@
 
 use chancery_raft_store::command::{
     AgentPath, AttestAgent, AuthorityName, BeginKey, HolderNote, NoteHolders, PruneHolders,
-    RaiseFeatureLevel, RecordAuthority, RenewAgent, Renewal, ReportRenewals,
+    RecordAuthority, RenewAgent, ReportRenewals,
 };
 use chancery_raft_store::directory::Holders;
 use chancery_raft_store::model::{Authority, AuthorityKind, Holder};
@@ -46,9 +46,6 @@ fn active(world: &mut World, epoch: u64) {
 
 fn world() -> World {
     let mut world = World::new();
-    world.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel {
-        level: NoteHolders::FEATURE_LEVEL,
-    }));
     active(&mut world, 1);
     world
 }
@@ -168,9 +165,7 @@ fn note_holders_of_expired_or_revoked_authority_is_refused() {
         [Refusal::NotFound, Refusal::None, Refusal::None].map(i32::from)
     );
     assert!(holders(&world, NOW).is_none());
-    // From level 1 on, the clock does not accept a step of a day.
-    world.change_cluster(|cluster| cluster.feature_level = 0);
-    world.time_ms = END * 1000;
+    world.skip_to(END * 1000);
     let outcome = world.ok(notes(1, 1, 3, &[("/c", END + 1)]));
     assert_eq!(outcome.holders, [i32::from(Refusal::NotFound)]);
 }
@@ -283,19 +278,10 @@ fn note_holders_malformed_note_refuses_all() {
 }
 
 #[test]
-fn tell_renewals_changes_nothing() {
+fn report_renewals_changes_nothing() {
     let mut world = world();
-    let told = ReportRenewals {
-        node_id: 2,
-        renewals: vec![Renewal {
-            authority: Some(name(1)),
-            path: AGENT.into(),
-            item: 7,
-            asked_at: NOW,
-        }],
-    };
     let before = world.rows_but_clock();
-    world.ok(Command::ReportRenewals(told));
+    world.ok(Command::ReportRenewals(ReportRenewals {}));
     assert_eq!(world.changes, []);
     assert_eq!(world.rows_but_clock(), before);
 }
@@ -320,46 +306,16 @@ fn holder_row_for_all_agents_reports_the_start() {
 
 #[test]
 fn delete_agent_counts_until_svids_expire() {
-    let deleted = |level| {
-        let mut world = world();
-        if level > world.cluster().feature_level {
-            world.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel { level }));
-        }
-        active(&mut world, 2);
-        world.ok(Command::AttestAgent(attestation(AGENT, "1")));
-        world.ok(notes(1, 4, 1, &[(Holder::AGENTS, NOW + 10)]));
-        world.ok(notes(2, 5, 1, &[(Holder::AGENTS, NOW + 20)]));
-        world.ok(Command::DeleteAgent(AgentPath { path: AGENT.into() }));
-        world
-    };
-    let level = NoteHolders::AGENTS_ROW_LEVEL;
-    let world = deleted(level);
+    let mut world = world();
+    active(&mut world, 2);
+    world.ok(Command::AttestAgent(attestation(AGENT, "1")));
+    world.ok(notes(1, 4, 1, &[(Holder::AGENTS, NOW + 10)]));
+    world.ok(notes(2, 5, 1, &[(Holder::AGENTS, NOW + 20)]));
+    world.ok(Command::DeleteAgent(AgentPath { path: AGENT.into() }));
     assert_eq!(holders(&world, NOW), some(1, NOW + 20));
     // Two rows for node starts and one for the agent. The other authority signed nothing.
     assert_eq!(
         (world.of(Table::Holders), world.cluster().holder_rows),
         (3, 3)
     );
-    assert!(holders(&deleted(level - 1), NOW).is_none());
-}
-
-#[test]
-fn is_accounted_for_older_authority_is_false() {
-    let mut world = World::new();
-    active(&mut world, 1);
-    let level = world.cluster().feature_level;
-    assert!(
-        level < NoteHolders::FEATURE_LEVEL,
-        "the founding is of an older version"
-    );
-    world.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel {
-        level: NoteHolders::FEATURE_LEVEL,
-    }));
-    active(&mut world, 2);
-    let directory = directory(&world);
-    let accounted = |at: usize| {
-        let authorities = directory.authorities(AuthorityKind::X509);
-        directory.has_all_holders(&authorities[at])
-    };
-    assert_eq!([accounted(0), accounted(1)], [false, true]);
 }

@@ -1,17 +1,13 @@
 //! Locks, where the service's own checks do not reach: limits, races, and hosts that were evicted.
 
-use chancery_raft_store::command::{ChangeLocks, LiftLocks, LockChange, SetLocks};
+use chancery_raft_store::command::{ChangeLocks, DepartmentName, LiftLocks, LockChange, SetLocks};
 use chancery_raft_store::model::{Lock, LockKind, LockOwner};
 
+use super::departments::department;
 use super::*;
+use crate::support::entry;
 
 const HOST: &str = "/spire/agent/x509pop/a";
-
-fn world() -> World {
-    let mut world = World::new();
-    world.change_cluster(|cluster| cluster.feature_level = Lock::FEATURE_LEVEL);
-    world
-}
 
 pub(super) fn lock(kind: LockKind, path: &str) -> Lock {
     Lock {
@@ -43,7 +39,7 @@ pub(super) fn change(before: Option<Lock>, after: Option<Lock>) -> Command {
 
 #[test]
 fn set_locks_host_stays_refused_after_an_eviction_until_it_is_lifted() {
-    let mut world = world();
+    let mut world = World::new();
     assert_eq!(
         world.refused(set(lock(LockKind::Host, HOST))),
         Refusal::NotFound
@@ -59,7 +55,7 @@ fn set_locks_host_stays_refused_after_an_eviction_until_it_is_lifted() {
 
 #[test]
 fn lift_locks_host_keeps_its_serial_but_also_its_ban() {
-    let mut world = world();
+    let mut world = World::new();
     world.ok(attest(HOST, "1"));
     for is_banned in [false, true] {
         world.ok(set(lock(LockKind::Host, HOST)));
@@ -77,7 +73,7 @@ fn lift_locks_host_keeps_its_serial_but_also_its_ban() {
 
 #[test]
 fn set_locks_server_id_or_too_many_is_refused() {
-    let mut world = world();
+    let mut world = World::new();
     let server = lock(LockKind::Id, "/spire/server");
     assert_eq!(world.refused(set(server.clone())), Refusal::Malformed);
     world.ok(change(None, Some(server)));
@@ -97,7 +93,7 @@ fn set_locks_server_id_or_too_many_is_refused() {
 
 #[test]
 fn change_locks_removes_only_an_unchanged_lock_that_has_ended() {
-    let mut world = world();
+    let mut world = World::new();
     let timed = |seconds| Lock {
         until: START_MS / 1_000 + seconds,
         ..lock(LockKind::Id, "/a")
@@ -116,7 +112,7 @@ fn change_locks_removes_only_an_unchanged_lock_that_has_ended() {
 
 #[test]
 fn lift_locks_with_one_of_the_parent_lifts_none() {
-    let mut world = world();
+    let mut world = World::new();
     let own = lock(LockKind::Id, "/a");
     let inherited = Lock {
         owner: LockOwner::Parent.into(),
@@ -126,4 +122,32 @@ fn lift_locks_with_one_of_the_parent_lifts_none() {
     world.ok(change(None, Some(inherited)));
     assert_eq!(world.refused(lift(own)), Refusal::Breach);
     assert_eq!(world.of(Table::Locks), 2);
+}
+
+#[test]
+fn set_locks_rekey_after_a_restore_repeats_no_revision() {
+    let mut world = World::new();
+    world.create(vec![entry("e", "/p", "/web", &["a"])]);
+    world.change_cluster(|cluster| cluster.revision_floor = 500);
+    let rekeys = vec![Lock {
+        renew_before: 1,
+        ..lock(LockKind::Rekey, "/web")
+    }];
+    world.ok(Command::SetLocks(SetLocks {
+        seconds: None,
+        lock: None,
+        rekeys,
+    }));
+    assert_eq!(world.entry("e").unwrap().revision_number, 500);
+}
+
+#[test]
+fn delete_department_leaves_its_locks_to_the_platform() {
+    let mut world = World::new();
+    world.ok(Command::CreateDepartment(department("old", "/old", "")));
+    world.ok(set(lock(LockKind::Id, "/old/web")));
+    world.ok(Command::DeleteDepartment(DepartmentName {
+        name: "old".into(),
+    }));
+    assert_eq!(world.ask(|txn| txn.locks())[0].department, "");
 }

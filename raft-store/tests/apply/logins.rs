@@ -1,8 +1,7 @@
 //! Logins on tokens: one at a time, and none after a refusal.
 
 use chancery_raft_store::command::{
-    ChangeMembers, ClaimLogin, FEATURE_LEVEL, LoginEnd, RaiseFeatureLevel, RemoveMember,
-    SettleLogin,
+    ChangeMembers, ClaimLogin, LoginEnd, RemoveMember, SettleLogin,
 };
 use chancery_raft_store::model::{LoginRefused, TokenLogin};
 use chancery_raft_store::view::Table;
@@ -148,13 +147,6 @@ fn claim_login_of_lost_node_succeeds_once() {
     };
     world.ok(claims(3, 1, 1));
     world.time_ms += 60_000;
-    assert_eq!(
-        world.refused(lost(1, 1)),
-        Refusal::LoginUnderWay,
-        "older versions rule otherwise"
-    );
-    let level = FEATURE_LEVEL;
-    world.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel { level }));
     world.ok(lost(1, 2));
     // Right after the login has begun, another node must wait although it cannot reach node 1.
     world.time_ms += 9_000;
@@ -192,8 +184,6 @@ fn claim_login_of_lost_node_succeeds_once() {
 #[test]
 fn claim_login_ordered_replaces_a_lost_login() {
     let mut world = world();
-    let level = FEATURE_LEVEL;
-    world.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel { level }));
     world.ok(claims(1, 1, 1));
     world.time_ms += TokenLogin::LOST_AFTER * 1000 - 1;
     assert_eq!(world.refused(orders(2, 1, 1)), Refusal::LoginUnderWay);
@@ -282,13 +272,6 @@ fn claim_login_malformed_is_refused() {
 fn claim_login_after_interruption_is_repeated_once_in_the_cluster() {
     let mut world = world();
     world.ok(claims(1, 1, 1));
-    assert_eq!(
-        world.refused(repeats(1, 2, 1)),
-        Refusal::LoginUnderWay,
-        "older versions rule otherwise"
-    );
-    let level = FEATURE_LEVEL;
-    world.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel { level }));
     assert_eq!(world.refused(repeats(2, 2, 1)), Refusal::LoginUnderWay);
     world.ok(repeats(1, 2, 2));
     // A repeat that never reached the token is not used up.

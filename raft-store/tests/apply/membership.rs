@@ -2,8 +2,8 @@
 
 use chancery_raft_store::apply::apply;
 use chancery_raft_store::command::{
-    AdmitMember, ChangeMembers, CreateNodeToken, FEATURE_LEVEL, Found, Proposal, RaiseFeatureLevel,
-    RemoveMember,
+    AdmitMember, ChangeMembers, CreateNodeToken, FEATURE_LEVEL, Found, OLDEST_LEVEL, Proposal,
+    RaiseFeatureLevel, RemoveMember,
 };
 use chancery_raft_store::model::{Member, MemberRole, NodeToken};
 use chancery_raft_store::view::{Table, Writes};
@@ -12,7 +12,7 @@ use chancery_raft_store::{ChangeKind, Command, Refusal};
 use super::{Map, World};
 use crate::support::admission;
 
-/// A cluster at level 1 with this many members, whose founding list has the first three.
+/// A cluster with this many members, whose founding list has the first three.
 pub(super) fn world(members: u8) -> World {
     let mut world = World::empty();
     world.ok(Command::Found(Found {
@@ -20,7 +20,7 @@ pub(super) fn world(members: u8) -> World {
         trust_domain: "example.org".into(),
         founder: Some(admission(1)),
         founding_peers: (1..=3).map(|key| admission(key).peer_address).collect(),
-        feature_level: 1,
+        feature_level: FEATURE_LEVEL,
         ..Found::default()
     }));
     for key in 2..=members {
@@ -229,9 +229,12 @@ fn who_leaves_is_forgotten_all_but_the_key_and_does_not_come_back() {
 fn raise_feature_level_lower_level_is_refused() {
     let mut world = World::new();
     let raise = |level| Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
-    world.ok(raise(1));
-    assert_eq!(world.refused(raise(1)), Refusal::Conflict);
-    assert_eq!(world.cluster().feature_level, 1);
+    world.change_cluster(|cluster| cluster.feature_level = OLDEST_LEVEL);
+    world.ok(raise(FEATURE_LEVEL));
+    for level in [1, OLDEST_LEVEL, FEATURE_LEVEL] {
+        assert_eq!(world.refused(raise(level)), Refusal::Conflict);
+    }
+    assert_eq!(world.cluster().feature_level, FEATURE_LEVEL);
 }
 
 #[test]

@@ -26,7 +26,6 @@ mod returns;
 mod scope;
 mod sets;
 mod standing;
-mod stricter_rules;
 mod swarms;
 mod tokens;
 mod updates;
@@ -126,6 +125,12 @@ impl World {
             txn.finish()
         };
         write_to(&mut self.rows, writes);
+    }
+
+    /// Moves the date further than the cluster clock would step without the voters' clocks.
+    fn skip_to(&mut self, time_ms: i64) {
+        self.time_ms = time_ms;
+        self.change_cluster(|cluster| cluster.clock_ms = time_ms);
     }
 
     fn create(&mut self, entries: Vec<Entry>) -> Vec<EntryResult> {

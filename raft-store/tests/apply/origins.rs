@@ -2,8 +2,7 @@
 
 use chancery_raft_store::apply::token_of_agent;
 use chancery_raft_store::command::{
-    CreateInvitation, EnrolDepartment, ImportBan, ORIGINS_LEVEL, Principal, RedeemInvitation,
-    Redemption,
+    CreateInvitation, EnrolDepartment, ImportBan, Principal, RedeemInvitation, Redemption,
 };
 use chancery_raft_store::model::{
     Binding, Invitation, Invited, Lock, LockKind, LockOwner, Origin, OriginKind, Role, Selector,
@@ -21,9 +20,8 @@ const NAME: &str = "/ads/web";
 const INVITER: &str = "/boss";
 
 /// The departments `ads` and `pay` own the agents below `/spire/agent/ads` and `/spire/agent/pay`.
-fn world_at(level: u32) -> World {
+fn with_departments() -> World {
     let mut world = World::new();
-    world.change_cluster(|cluster| cluster.feature_level = level);
     for name in ["ads", "pay"] {
         let mut new = department(name, &format!("/{name}"), "");
         new.limits.max_entries = 100;
@@ -152,8 +150,8 @@ fn redeem(token: &str) -> Command {
 }
 
 /// The host `a` has joined, and `b` has only fetched its token.
-fn with_invited_host(level: u32) -> World {
-    let mut world = world_at(level);
+fn with_invited_host() -> World {
+    let mut world = with_departments();
     for command in [
         invite(1, Invited::Host, NAME),
         redeem("a"),
@@ -181,7 +179,7 @@ fn enrol(tokens: &[&str]) -> Command {
 #[test]
 fn attest_origin_of_a_locked_host_admits_only_running_hosts() {
     for kind in [OriginKind::PublicKey, OriginKind::KubernetesNode] {
-        let world = &mut world_at(ORIGINS_LEVEL);
+        let world = &mut with_departments();
         assert!(is_admitted(world, kind, "stolen") && is_admitted(world, kind, "other"));
         let stored = lock_host(world, "/spire/agent/stolen");
         world.ok(Command::DeleteAgent(agent_path("/spire/agent/stolen")));
@@ -203,7 +201,7 @@ fn attest_origin_locked_by_a_department_admits_hosts_of_others() {
         (OriginKind::PublicKey, [false, false, true]),
         (OriginKind::KubernetesNode, [false, true, true]),
     ] {
-        let world = &mut world_at(ORIGINS_LEVEL);
+        let world = &mut with_departments();
         assert!(is_admitted(world, kind, "ads/1"));
         assert_eq!(
             as_member_of_ads(
@@ -222,7 +220,7 @@ fn attest_origin_locked_by_a_department_admits_hosts_of_others() {
 
 #[test]
 fn set_locks_evicted_host_extends_its_lock() {
-    let world = &mut with_invited_host(ORIGINS_LEVEL);
+    let world = &mut with_invited_host();
     let forever = lock(LockKind::Host, &path_of("a"));
     world.ok(set(Lock {
         until: NOW + 5,
@@ -236,7 +234,7 @@ fn set_locks_evicted_host_extends_its_lock() {
 
 #[test]
 fn redeem_earlier_invitation_of_an_editor_for_a_locked_name_is_refused() {
-    let world = &mut world_at(ORIGINS_LEVEL);
+    let world = &mut with_departments();
     let Command::CreateInvitation(mut create) = invite(1, Invited::Host, NAME) else {
         unreachable!()
     };
@@ -258,7 +256,7 @@ fn redeem_earlier_invitation_of_an_editor_for_a_locked_name_is_refused() {
 
 #[test]
 fn set_locks_repeated_leaves_the_enrolment_of_the_replacement_open() {
-    let world = &mut world_at(ORIGINS_LEVEL);
+    let world = &mut with_departments();
     world.ok(enrol(&["a", "b"]));
     world.ok(join("a"));
     lock_host(world, &path_of("a"));
@@ -273,7 +271,7 @@ fn ban_agent_closes_only_a_key_and_only_until_the_eviction() {
         (OriginKind::PublicKey, false),
         (OriginKind::KubernetesNode, true),
     ] {
-        let world = &mut world_at(ORIGINS_LEVEL);
+        let world = &mut with_departments();
         let path = "/spire/agent/stolen";
         assert!(is_admitted(world, kind, "stolen"));
         let origin = world.agent(path).unwrap().origin;
@@ -295,7 +293,7 @@ fn ban_agent_closes_only_a_key_and_only_until_the_eviction() {
 
 #[test]
 fn redeem_invitation_of_a_locked_host_is_refused_until_the_lift() {
-    let world = &mut with_invited_host(ORIGINS_LEVEL);
+    let world = &mut with_invited_host();
     let stored = lock_host(world, &path_of("a"));
     assert_eq!(world.refused(redeem("c")), Refusal::Breach);
     assert_eq!(world.refused(join("b")), Refusal::AgentBanned);
@@ -305,26 +303,8 @@ fn redeem_invitation_of_a_locked_host_is_refused_until_the_lift() {
 }
 
 #[test]
-fn set_locks_below_the_feature_level_closes_nothing() {
-    let world = &mut with_invited_host(ORIGINS_LEVEL - 1);
-    assert!(is_admitted(world, OriginKind::PublicKey, "key"));
-    for path in [&path_of("a"), "/spire/agent/key"] {
-        assert_eq!(world.agent(path).unwrap().origin, None);
-        assert_eq!(lock_host(world, path).closed, []);
-    }
-    assert_eq!(
-        as_member_of_ads(
-            world,
-            Role::Editor,
-            Command::DeleteAgent(agent_path(&path_of("a")))
-        ),
-        Refusal::None
-    );
-}
-
-#[test]
 fn set_locks_inviter_loses_the_unused_tokens_of_its_invitations() {
-    let world = &mut with_invited_host(ORIGINS_LEVEL);
+    let world = &mut with_invited_host();
     world.ok(set(lock(LockKind::Id, INVITER)));
     assert_eq!(world.refused(join("b")), Refusal::TokenUnknown);
 }
@@ -332,7 +312,7 @@ fn set_locks_inviter_loses_the_unused_tokens_of_its_invitations() {
 #[test]
 fn attest_spare_token_of_a_locked_or_banned_server_is_refused() {
     for is_enrolled_again in [false, true] {
-        let world = &mut world_at(ORIGINS_LEVEL);
+        let world = &mut with_departments();
         world.ok(enrol(&["a", "spare"]));
         world.ok(join("a"));
         if is_enrolled_again {
@@ -353,7 +333,7 @@ fn attest_spare_token_of_a_locked_or_banned_server_is_refused() {
 
 #[test]
 fn editor_host_locked_by_the_platform_is_neither_evicted_nor_replaced() {
-    let world = &mut with_invited_host(ORIGINS_LEVEL);
+    let world = &mut with_invited_host();
     let stored = lock_host(world, &path_of("a"));
     let create = |token, name| Command::CreateJoinToken(named_token(token, name));
     for command in [
@@ -380,15 +360,14 @@ fn editor_host_locked_by_the_platform_is_neither_evicted_nor_replaced() {
 
 #[test]
 fn set_locks_second_lock_replaces_only_one_that_ends_earlier() {
-    for (level, first, second, expected) in [
-        (ORIGINS_LEVEL, 0, NOW + 8, "first"),
-        (ORIGINS_LEVEL, 0, 0, "first"),
-        (ORIGINS_LEVEL, NOW + 9, NOW + 8, "first"),
-        (ORIGINS_LEVEL, NOW + 8, NOW + 9, "second"),
-        (ORIGINS_LEVEL, NOW + 8, 0, "second"),
-        (ORIGINS_LEVEL - 1, 0, NOW + 8, "second"),
+    for (first, second, expected) in [
+        (0, NOW + 8, "first"),
+        (0, 0, "first"),
+        (NOW + 9, NOW + 8, "first"),
+        (NOW + 8, NOW + 9, "second"),
+        (NOW + 8, 0, "second"),
     ] {
-        let mut world = world_at(level);
+        let mut world = with_departments();
         for (until, reason) in [(first, "first"), (second, "second")] {
             world.ok(set(Lock {
                 until,
@@ -416,16 +395,11 @@ fn extended_by_after_an_outage_compares_the_remaining_times() {
 
 #[test]
 fn set_locks_person_revokes_the_invitations_for_that_person() {
-    for (level, subject, left) in [
-        (ORIGINS_LEVEL, "user:corp:carol", "caroline"),
-        (ORIGINS_LEVEL, "invited:carol", "pay/Carol caroline"),
-        (
-            ORIGINS_LEVEL - 1,
-            "user:corp:carol",
-            "carol pay/Carol caroline",
-        ),
+    for (subject, left) in [
+        ("user:corp:carol", "caroline"),
+        ("invited:carol", "pay/Carol caroline"),
     ] {
-        let mut world = world_at(level);
+        let mut world = with_departments();
         for (number, name) in (1..).zip(["carol", "pay/Carol", "caroline"]) {
             world.ok(invite(number, Invited::Admin, name));
         }

@@ -1,7 +1,7 @@
 //! An editor's entries below the department's own IDs.
 
 use chancery_raft_store::Actor;
-use chancery_raft_store::command::{ORIGINS_LEVEL, Principal, Rule};
+use chancery_raft_store::command::{Principal, Rule, SyncEstate};
 use chancery_raft_store::directory::SERVER_PATH;
 use chancery_raft_store::model::{Binding, Role, Selector};
 
@@ -15,9 +15,8 @@ const SHARED: &str = "/spire/agent/shared/1";
 const OWN: &str = "/spire/agent/own/1";
 
 /// The department `ads` owns one host, and shares another on which it must use the selector `ads`.
-fn world(level: u32) -> World {
+fn world() -> World {
     let mut world = World::new();
-    world.change_cluster(|cluster| cluster.feature_level = level);
     let mut ads = department("ads", "/ads", "");
     ads.limits.max_entries = 100;
     ads.limits.allowed_parents = vec![SHARED.into()];
@@ -78,7 +77,7 @@ fn create_entries_below_own_id_depends_on_the_hosts_of_that_id() {
         // A cycle.
         ("/ads/link", "x", "other", None),
     ] {
-        let mut world = world(ORIGINS_LEVEL);
+        let mut world = world();
         world.create(vec![
             entry("api", host, "/ads/api", &[of_host]),
             entry("link", "/ads/api", "/ads/link", &["ads"]),
@@ -95,31 +94,26 @@ fn create_entries_below_own_id_depends_on_the_hosts_of_that_id() {
 }
 
 #[test]
-fn create_and_delete_entries_on_other_hosts_are_refused_from_level_24() {
-    for (level, expected) in [
-        (ORIGINS_LEVEL - 1, None),
-        (ORIGINS_LEVEL, Some(Rule::Parent)),
+fn create_and_delete_entries_on_other_hosts_are_refused() {
+    let mut world = world();
+    world.create(vec![
+        entry("api", AGENT, "/ads/api", &["x"]),
+        entry("old", "/ads/api", "/ads/old", &["x"]),
+    ]);
+    let delete = Command::DeleteEntries(DeleteEntries {
+        ids: vec!["old".into()],
+    });
+    for command in [
+        create(&[entry("ads.x", "/ads/api", "/ads/x", &["y"])]),
+        delete,
     ] {
-        let mut world = world(level);
-        world.create(vec![
-            entry("api", AGENT, "/ads/api", &["x"]),
-            entry("old", "/ads/api", "/ads/old", &["x"]),
-        ]);
-        let delete = Command::DeleteEntries(DeleteEntries {
-            ids: vec!["old".into()],
-        });
-        for command in [
-            create(&[entry("ads.x", "/ads/api", "/ads/x", &["y"])]),
-            delete,
-        ] {
-            assert_eq!(as_editor(&mut world, command), expected);
-        }
+        assert_eq!(as_editor(&mut world, command), Some(Rule::Parent));
     }
 }
 
 #[test]
 fn create_entries_parent_linked_by_an_earlier_item_needs_the_selector() {
-    let mut world = world(ORIGINS_LEVEL);
+    let mut world = world();
     world.create(vec![entry("alias", SERVER_PATH, "/ads/nodes", &["a"])]);
     let command = create(&[
         entry("ads.1", "/ads/link", "/ads/first", &["ads"]),
@@ -127,4 +121,41 @@ fn create_entries_parent_linked_by_an_earlier_item_needs_the_selector() {
         entry("ads.3", "/ads/link", "/ads/last", &["other"]),
     ]);
     assert_eq!(as_editor(&mut world, command), Some(Rule::Selector));
+}
+
+#[test]
+fn create_entries_editor_of_an_isolated_cluster_cannot_name_servers() {
+    let mut world = World::new();
+    world.ok(Command::SyncEstate(SyncEstate {
+        department: Some(department("lab", "", "example.org")),
+        ..SyncEstate::default()
+    }));
+    let spiffe_id = "spiffe://example.org/editor".to_owned();
+    world.ok(Command::Bind(Binding {
+        subject: spiffe_id.clone(),
+        role: Role::Editor.into(),
+        department: "lab".into(),
+    }));
+    let entries = vec![
+        entry("1", "/p", "/chancery/departments/sub", &["a"]),
+        entry("2", "/p", "/chancery-docs", &["a"]),
+    ];
+    let principal = Some(
+        Principal {
+            spiffe_id,
+            ..Principal::default()
+        }
+        .into(),
+    );
+    world.propose(&Proposal {
+        actor: Some(Actor {
+            principal,
+            ..Actor::default()
+        }),
+        ..Proposal::new(None, Command::CreateEntries(CreateEntries { entries }))
+    });
+    assert_eq!(
+        ["1", "2"].map(|id| world.entry(id).is_some()),
+        [false, true]
+    );
 }

@@ -269,3 +269,36 @@ fn apply_sees_earlier_writes_of_its_group() {
     write_to(&mut together, group);
     assert_eq!(together, alone.rows);
 }
+
+#[test]
+fn apply_forgets_outcomes_after_ten_minutes_and_a_thousand_positions() {
+    let mut world = World::new();
+    let request = |sequence| {
+        Proposal::new(
+            Some(RequestId {
+                node: 2,
+                boot: 1,
+                sequence,
+            }),
+            attest(AGENT, "1"),
+        )
+    };
+    for (sequence, time_ms) in [(1, START_MS), (2, START_MS + 1_000)] {
+        world.propose(&Proposal {
+            time_ms,
+            ..request(sequence)
+        });
+    }
+    world.time_ms += 601_000;
+    let counts = [900, 200].map(|commands| {
+        for _ in 0..commands {
+            world.ok(attest(AGENT, "1"));
+        }
+        world.of(Table::Requests)
+    });
+    assert_eq!(counts, [2, 1]);
+    assert_eq!(
+        [1, 2].map(|sequence| world.propose(&request(sequence)).refusal()),
+        [Refusal::OutcomeUnknown, Refusal::None]
+    );
+}

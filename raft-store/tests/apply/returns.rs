@@ -2,7 +2,6 @@
 
 use chancery_raft_store::command::{
     AttestAgent, NoteDownstreamMember, PruneAgents, RenewAgent, ReturnAgent, ReturnProof,
-    SHORT_FAULTS_LEVEL,
 };
 use chancery_raft_store::model::{DownstreamMember, Entry};
 use chancery_raft_store::{Command, Refusal};
@@ -16,12 +15,16 @@ const NOW: i64 = START_MS / 1_000;
 /// An agent whose SVID, with the key 1, expired 100 s ago.
 fn world() -> World {
     let mut world = World::new();
-    world.ok(Command::AttestAgent(AttestAgent {
+    world.ok(attest_with_expired_svid());
+    world
+}
+
+fn attest_with_expired_svid() -> Command {
+    Command::AttestAgent(AttestAgent {
         return_key: vec![1],
         expires_at: NOW - 100,
         ..attestation(AGENT, "1")
-    }));
-    world
+    })
 }
 
 /// A return for the key 2, with a certificate that claims to be recent.
@@ -91,7 +94,10 @@ fn return_agent_of_removed_node_or_cluster_is_refused() {
         world.ok(note(1, removed));
     }
     assert_eq!(world.refused(with(1, 100)), Refusal::ReturnOfFormerMember);
-    // It joined again while its SVID was valid, and the removal of its former id arrives late.
+    world.ok(note(2, false));
+    assert_eq!(world.refused(with(1, 100)), Refusal::ReturnOfFormerMember);
+    // It attests and joins again, and the removal of its former id arrives late.
+    world.ok(attest_with_expired_svid());
     world.ok(note(2, false));
     world.ok(note(1, true));
     world.ok(with(1, 100));
@@ -113,20 +119,6 @@ fn prune_agents_within_the_window_keeps_the_agent() {
     }
 }
 
-/// Runs a case below feature level 23 and at it. The last command must fail only below it.
-fn succeeds_from_level_23(refusal: Refusal, case: impl Fn(&mut World) -> Command) {
-    for level in [SHORT_FAULTS_LEVEL - 1, SHORT_FAULTS_LEVEL] {
-        let mut world = world();
-        world.change_cluster(|cluster| cluster.feature_level = level);
-        let last = case(&mut world);
-        if level < SHORT_FAULTS_LEVEL {
-            assert_eq!(world.refused(last), refusal);
-        } else {
-            world.ok(last);
-        }
-    }
-}
-
 /// A renewal for the key 3.
 fn renewal(expires_at: i64) -> Command {
     Command::RenewAgent(RenewAgent {
@@ -140,13 +132,12 @@ fn renewal(expires_at: i64) -> Command {
 
 #[test]
 fn return_agent_with_a_pending_key_survives_lost_responses() {
-    succeeds_from_level_23(Refusal::ReturnKeyUnknown, |world| {
-        world.ok(renewal(NOW));
-        for _ in 0..4 {
-            world.ok(with(3, 100));
-        }
-        with(3, 100)
-    });
+    let mut world = world();
+    world.ok(renewal(NOW));
+    for _ in 0..4 {
+        world.ok(with(3, 100));
+    }
+    world.ok(with(3, 100));
 }
 
 #[test]
@@ -160,11 +151,29 @@ fn attest_agent_repeated_after_ten_minutes_needs_the_first_key() {
             ..attestation(AGENT, "1")
         })
     };
-    succeeds_from_level_23(Refusal::TokenUnknown, |world| {
-        world.ok(Command::CreateJoinToken(token(7, 60)));
-        world.ok(attest(1));
-        world.time_ms += 600_000;
-        assert_eq!(world.refused(attest(2)), Refusal::TokenUnknown);
-        attest(1)
-    });
+    let mut world = world();
+    world.ok(Command::CreateJoinToken(token(7, 60)));
+    world.ok(attest(1));
+    world.time_ms += 600_000;
+    assert_eq!(world.refused(attest(2)), Refusal::TokenUnknown);
+    world.ok(attest(1));
+}
+
+#[test]
+fn note_member_under_another_id_does_not_escape_its_removal() {
+    let mut world = World::new();
+    world.ok(Command::AttestAgent(attestation(AGENT, "1")));
+    for (node_id, removed) in [(1, false), (2, false), (1, true), (3, false)] {
+        let member = DownstreamMember {
+            node_id,
+            removed,
+            refused: removed,
+            ..DownstreamMember::default()
+        };
+        world.ok(Command::NoteDownstreamMember(NoteDownstreamMember {
+            path: AGENT.into(),
+            member,
+        }));
+    }
+    assert!(world.agent(AGENT).unwrap().is_removed_node());
 }

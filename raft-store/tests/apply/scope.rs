@@ -1,8 +1,8 @@
 //! `authority_scope`, and the transition between the scopes.
 
 use chancery_raft_store::command::{
-    AuthorityName, BeginKey, ChangeMembers, Found, RaiseFeatureLevel, RecordAuthority,
-    RemoveMember, RetireAuthorities, SetAuthorityScope,
+    AuthorityName, BeginKey, ChangeMembers, FEATURE_LEVEL, Found, RecordAuthority, RemoveMember,
+    RetireAuthorities, SetAuthorityScope,
 };
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityScope, AuthorityStatus};
 use chancery_raft_store::{ChangeKind, Command, Refusal};
@@ -79,7 +79,7 @@ fn authority_scope_initially_is_the_founders() {
     assert_eq!(
         scope(&world),
         AuthorityScope::Unspecified,
-        "as before level 4"
+        "the founder chose none"
     );
     world.ok(set(AuthorityScope::PerNode));
     assert_eq!(scope(&world), AuthorityScope::PerNode);
@@ -98,6 +98,7 @@ fn authority_scope_initially_is_the_founders() {
         cluster_id: "cluster".into(),
         founder: Some(admission(1)),
         authority_scope: AuthorityScope::Shared.into(),
+        feature_level: FEATURE_LEVEL,
         ..Found::default()
     }));
     assert_eq!(scope(&world), AuthorityScope::Shared);
@@ -181,13 +182,8 @@ fn retire_authorities_revokes_prepared_and_closes_the_slot() {
 }
 
 /// Node 2 has an active and a prepared authority and an open intent, and is then removed.
-fn remove_node_2_at(feature_level: u32) -> World {
-    let mut world = World::new();
-    world.change_cluster(|cluster| {
-        cluster.feature_level = feature_level;
-        cluster.founding_peers = vec![admission(1).peer_address];
-    });
-    world.ok(Command::AdmitMember(admission(2)));
+fn without_node_2() -> World {
+    let mut world = super::membership::world(2);
     sign(&mut world, OF_2, 1);
     world.ok(begin(OF_2, 2));
     world.ok(record(OF_2, 2));
@@ -206,18 +202,8 @@ fn statuses_of_2(world: &World) -> [AuthorityStatus; 2] {
 
 #[test]
 fn remove_member_retires_its_authorities() {
-    let mut world = remove_node_2_at(11);
+    let mut world = without_node_2();
     let retired = [AuthorityStatus::Old, AuthorityStatus::Revoked];
     assert_eq!(statuses_of_2(&world), retired);
     assert_eq!(world.refused(record(OF_2, 3)), Refusal::Conflict);
-}
-
-#[test]
-fn raise_feature_level_retires_authorities_of_members_removed_before() {
-    let mut world = remove_node_2_at(10);
-    let unchanged = [AuthorityStatus::Active, AuthorityStatus::Prepared];
-    assert_eq!(statuses_of_2(&world), unchanged);
-    world.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel { level: 11 }));
-    let retired = [AuthorityStatus::Old, AuthorityStatus::Revoked];
-    assert_eq!(statuses_of_2(&world), retired);
 }

@@ -1,19 +1,9 @@
 //! Sets.
 
-use chancery_raft_store::command::{
-    ApplySet, FEATURE_LEVEL, RaiseFeatureLevel, SetAction, SetChange, SetObject, SetOutcome,
-};
+use chancery_raft_store::command::{ApplySet, SetAction, SetChange, SetObject, SetOutcome};
 
 use super::*;
 use crate::support::entry;
-
-pub(super) fn world() -> World {
-    let mut world = World::new();
-    world.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel {
-        level: FEATURE_LEVEL,
-    }));
-    world
-}
 
 pub(super) fn command(set: &str, revision: u64, changes: &[(SetAction, &str)]) -> Command {
     let change = |(action, id): &(SetAction, &str)| SetChange {
@@ -38,7 +28,7 @@ fn run(world: &mut World, command: Command) -> SetOutcome {
 
 #[test]
 fn apply_set_with_an_old_revision_is_refused() {
-    let mut world = world();
+    let mut world = World::new();
     let first = run(
         &mut world,
         command(
@@ -66,7 +56,7 @@ fn apply_set_with_an_old_revision_is_refused() {
 
 #[test]
 fn apply_set_that_touches_another_set_changes_nothing() {
-    let mut world = world();
+    let mut world = World::new();
     run(
         &mut world,
         command("theirs", 0, &[(SetAction::Create, "a")]),

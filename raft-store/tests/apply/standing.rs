@@ -1,7 +1,6 @@
 //! The rights of an ID, as commands give and remove them.
 
 use chancery_raft_store::Directory;
-use chancery_raft_store::command::FEATURE_LEVEL;
 use chancery_raft_store::model::{Binding, Role};
 use chancery_raft_store::standing::IdRights;
 
@@ -19,7 +18,6 @@ pub(super) fn directory(world: &World) -> Directory {
 #[test]
 fn id_rights_after_each_command_decide_for_locks_jobs_and_delegates() {
     let mut world = World::new();
-    world.change_cluster(|cluster| cluster.feature_level = FEATURE_LEVEL);
     world.create(vec![entry("plain", AGENT, "/ops", &["a"])]);
     let binding = |role: Role| Binding {
         subject: "spiffe://example.org/ops".into(),

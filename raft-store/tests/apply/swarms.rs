@@ -4,9 +4,9 @@ mod guards;
 
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{
-    BeginKey, ClaimQuota, DeleteSwarm, Exceeded, FederatedBundles, Grant, RevokeInSwarm, SetSwarm,
+    ClaimQuota, DeleteSwarm, Exceeded, Grant, RevokeInSwarm, SetSwarm,
 };
-use chancery_raft_store::model::{BundleJwtKey, FederatedBundle, Revocation, Swarm};
+use chancery_raft_store::model::{Revocation, Swarm};
 
 use super::*;
 use crate::sampled_swarms::swarm;
@@ -164,38 +164,4 @@ fn delete_swarm_revokes_only_if_identities_are_live() {
     world.ok(delete());
     assert!(world.is_revoked("/s/t/a"));
     assert_eq!(world.of(Table::Swarms) + world.of(Table::SwarmQuotas), 0);
-}
-
-#[test]
-fn wit_records_below_level_10_do_not_enter_the_state() {
-    let begin = |slot: &str| {
-        let slot = slot.to_owned();
-        Command::BeginKey(BeginKey {
-            slot,
-            ..BeginKey::default()
-        })
-        .feature_level()
-    };
-    assert_eq!(["jwt", "wit", "wag/node-1"].map(begin), [0, 10, 10]);
-    let entries = vec![Entry {
-        wit_svid_ttl: 1,
-        ..Entry::default()
-    }];
-    assert_eq!(
-        Command::CreateEntries(CreateEntries { entries }).feature_level(),
-        10
-    );
-
-    for (level, kept) in [(9, 0), (10, 1)] {
-        let mut world = World::new();
-        world.change_cluster(|cluster| cluster.feature_level = level);
-        let bundles = vec![FederatedBundle {
-            trust_domain: "other.org".into(),
-            wit_authorities: vec![BundleJwtKey::default()],
-            ..FederatedBundle::default()
-        }];
-        world.ok(Command::SetFederatedBundles(FederatedBundles { bundles }));
-        let stored = world.ask(|txn| txn.federated_bundle("other.org")).unwrap();
-        assert_eq!(stored.wit_authorities.len(), kept);
-    }
 }

@@ -182,7 +182,6 @@ fn attest_repeated_with_used_join_token_needs_same_key_within_a_minute() {
     assert_eq!(world.refused(with_key(b"key", "3")), Refusal::AgentBanned);
     world.time_ms += 1_000;
     assert_eq!(world.refused(with_key(b"key", "4")), Refusal::TokenUnknown);
-    assert_eq!(with_key(b"key", "5").feature_level(), 11);
 }
 
 #[test]
@@ -200,5 +199,4 @@ fn attest_with_unproven_key_needs_unused_token() {
     world.ok(attest(true, "1"));
     assert_eq!(world.refused(attest(true, "2")), Refusal::TokenUnknown);
     world.ok(attest(false, "2"));
-    assert_eq!(attest(true, "3").feature_level(), 21);
 }

@@ -4,7 +4,7 @@
 mod changes;
 
 use chancery_raft_store::command::{
-    AppendBundle, AuthorityName, BeginKey, FEATURE_LEVEL, RecordAuthority, SyncUpstream,
+    AppendBundle, AuthorityName, BeginKey, RecordAuthority, SyncUpstream,
 };
 use chancery_raft_store::model::{
     Authority, AuthorityKind, AuthorityStatus, BundleAuthority, BundleBounds,
@@ -191,7 +191,7 @@ fn sync_upstream_malformed_bundle_is_refused() {
     ] {
         assert_eq!(world.refused(sync(2, &wrong)), Refusal::Malformed);
     }
-    let many: Vec<_> = (0..=BundleBounds::at(FEATURE_LEVEL).count)
+    let many: Vec<_> = (0..=BundleBounds::TOPMOST.count)
         .map(|n| key(&format!("k{n}")))
         .chain([root("r1")])
         .collect();
@@ -316,22 +316,15 @@ fn append_bundle_below_upstream_without_keys_holds_300_departments() {
         publisher: format!("/d/{}", number / 6),
         ..key(&format!("{number:032}"))
     };
-    let publish = |level, upstream: &[BundleAuthority], count| {
+    let publish = |upstream: &[BundleAuthority], count| {
         let mut world = World::new();
-        world.change_cluster(|cluster| cluster.feature_level = level);
         world.ok(sync(1, upstream));
         let authorities = (0..count).map(published).collect();
         let outcome = world.run(Command::AppendBundle(AppendBundle { authorities }));
         outcome.accepted().map(drop)
     };
     let (company, parent) = ([root("r")], [root("r"), key("k")]);
-    let level = BundleBounds::TOPMOST_LEVEL;
-    assert_eq!(publish(level, &company, 1_800), Ok(()));
-    for (level, upstream) in [(level - 1, &company[..]), (level, &parent[..])] {
-        assert_eq!(publish(level, upstream, 192), Ok(()));
-        assert_eq!(
-            publish(level, upstream, 193),
-            Err(Refusal::PublishedTooMuch)
-        );
-    }
+    assert_eq!(publish(&company, 1_800), Ok(()));
+    assert_eq!(publish(&parent, 192), Ok(()));
+    assert_eq!(publish(&parent, 193), Err(Refusal::PublishedTooMuch));
 }

@@ -1,7 +1,7 @@
 //! All clocks are wrong together: nothing is lost, and the right date undoes what happened meanwhile.
 
 use chancery_raft_store::command::{
-    PruneAuthorities, PruneEntries, RecordTime, SHORT_FAULTS_LEVEL, SetClock, SetLocks, VoterClock,
+    PruneAuthorities, PruneEntries, RecordTime, SetClock, SetLocks, VoterClock,
 };
 use chancery_raft_store::model::AuthorityStatus::{Active, Old, Prepared};
 use chancery_raft_store::model::{Authority, Lock, LockKind};
@@ -17,7 +17,6 @@ const YEAR: i64 = 365 * DAY;
 
 fn world() -> World {
     let mut world = super::membership::world(1);
-    world.change_cluster(|cluster| cluster.feature_level = SHORT_FAULTS_LEVEL);
     world.pass(1);
     world
 }

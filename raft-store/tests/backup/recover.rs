@@ -22,14 +22,7 @@ async fn replay_applies_whole_log_and_keeps_the_source() {
     let store: Arc<dyn Store> = Arc::new(ModelStore::default());
     let dir = tempfile::tempdir().unwrap();
     let snapshots = Snapshots::open(&dir.path().join(SNAPSHOTS)).unwrap();
-    replay(
-        &*node.store,
-        &node.snapshots(),
-        Arc::clone(&store),
-        snapshots.clone(),
-    )
-    .await
-    .unwrap();
+    replay(&*node.store, &node.snapshots(), &store, &snapshots).unwrap();
     let begun = begin_from_replay(&*store, &snapshots, &beginning(EpochEnd::Recovered)).unwrap();
     assert_eq!((node.rows(), all_of(&node.store, Column::Log)), before);
 
@@ -64,9 +57,7 @@ async fn replay_log_with_gap_is_refused() {
     let store: Arc<dyn Store> = Arc::new(ModelStore::default());
     let dir = tempfile::tempdir().unwrap();
     let snapshots = Snapshots::open(&dir.path().join(SNAPSHOTS)).unwrap();
-    let error = replay(&*node.store, &node.snapshots(), store, snapshots)
-        .await
-        .unwrap_err();
+    let error = replay(&*node.store, &node.snapshots(), &store, &snapshots).unwrap_err();
     assert!(error.to_string().contains("gap before entry 9"), "{error}");
 }
 
@@ -92,9 +83,7 @@ async fn replay_uses_received_snapshot() {
     let store: Arc<dyn Store> = Arc::new(ModelStore::default());
     let dir = tempfile::tempdir().unwrap();
     let target = Snapshots::open(&dir.path().join(SNAPSHOTS)).unwrap();
-    replay(&*node.store, &snapshots, Arc::clone(&store), target)
-        .await
-        .unwrap();
+    replay(&*node.store, &snapshots, &store, &target).unwrap();
     assert_eq!(rows_of(&*store), ahead.rows());
 }
 

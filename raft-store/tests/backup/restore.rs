@@ -192,6 +192,14 @@ async fn restored_agent_may_hold_unrecorded_svids_until_it_uses_a_newer_one() {
         "it is not pruned before it calls"
     );
 
+    // The voter confirms the step from the date of the backup.
+    let after_restore = |command| Proposal {
+        clocks: vec![VoterClock {
+            node_id: begun.node_id,
+            clock_ms: RESTORED_AT * 1000,
+        }],
+        ..at(RESTORED_AT * 1000, command)
+    };
     // The responses to its renewals are lost. There are more of them than pending SVIDs are kept.
     let renewals = (1..=6).map(|serial: u64| {
         let renewal = Command::RenewAgent(RenewAgent {
@@ -202,7 +210,7 @@ async fn restored_agent_may_hold_unrecorded_svids_until_it_uses_a_newer_one() {
             expires_at: RESTORED_AT + 3_600,
             holder: None,
         });
-        normal(3, begun.log_index + serial, at(RESTORED_AT * 1000, renewal))
+        normal(3, begun.log_index + serial, after_restore(renewal))
     });
     apply_all(&mut node.machine, renewals.collect())
         .await
@@ -216,7 +224,7 @@ async fn restored_agent_may_hold_unrecorded_svids_until_it_uses_a_newer_one() {
     let used = Command::ActivateAgents(ActivateAgents {
         activations: vec![activation],
     });
-    let log = vec![normal(3, begun.log_index + 7, at(RESTORED_AT * 1000, used))];
+    let log = vec![normal(3, begun.log_index + 7, after_restore(used))];
     apply_all(&mut node.machine, log).await.unwrap();
     assert!(!holds(&node, RESTORED_AT), "it uses a newer one");
     assert!(
@@ -294,12 +302,7 @@ async fn restored_agent_keeps_the_end_of_its_return_window() {
 
 #[tokio::test]
 async fn restored_authority_has_unknown_holders_until_svids_expire() {
-    let bytes = changed(&filled().await.backup(), |_, rows| {
-        let row = rows.get_mut(&Table::Meta.key(meta::CLUSTER)).unwrap();
-        let mut cluster = Cluster::decode(row.as_slice()).unwrap();
-        cluster.feature_level = FEATURE_LEVEL;
-        *row = cluster.encode_to_vec();
-    });
+    let bytes = filled().await.backup();
     // How long after the restore unknown holders may have SVIDs of an authority.
     let left = |backup: &[u8], id: &str| {
         let (node, _) = restored(backup);
@@ -357,14 +360,20 @@ fn begin_from_backup_without_cluster_is_refused() {
         .finish()
         .unwrap();
     let begin = |bytes: &[u8]| {
-        begin_from_backup(&store, &snapshots, bytes, &beginning(EpochEnd::Restored))
-            .unwrap_err()
-            .to_string()
+        begin_from_backup(
+            &store,
+            &snapshots,
+            Cursor::new(bytes),
+            &beginning(EpochEnd::Restored),
+        )
+        .unwrap_err()
+        .to_string()
     };
     assert!(begin(&empty).contains("no cluster record"));
     let mut encoder = Encoder::new(Vec::new(), header).unwrap();
     let cluster = Cluster {
         id: "c".into(),
+        feature_level: FEATURE_LEVEL,
         last_sequence: u64::MAX - 5,
         ..Cluster::default()
     };

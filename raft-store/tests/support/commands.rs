@@ -8,9 +8,9 @@ use chancery_raft_store::command::{
     NoteChild, NoteHolders, ProveAuthority, PruneAgents, PruneAuthorities, PruneBundle,
     PruneChildren, PruneEntries, PruneHolders, PruneJoinTokens, RaiseFeatureLevel, RecordAuthority,
     RecordCheckpoints, RecordDownstreamCa, RecordServerSvid, RelationshipDraft, RelationshipFields,
-    Relationships, RemoveMember, RenewAgent, Renewal, ReportRenewals, RetireAuthorities,
-    RetireChild, SetAgentVersion, SetAuthorityScope, SetClock, SetIssuanceMode, SettleLogin,
-    SyncUpstream, TrustDomains, UpdateEntries, UpdateFederatedBundles, UpdateRelationships,
+    Relationships, RemoveMember, RenewAgent, ReportRenewals, RetireAuthorities, RetireChild,
+    SetAgentVersion, SetAuthorityScope, SetClock, SetIssuanceMode, SettleLogin, SyncUpstream,
+    TrustDomains, UpdateEntries, UpdateFederatedBundles, UpdateRelationships,
 };
 use chancery_raft_store::model::{
     Authority, BundleAuthority, BundleCertificate, Child, DownstreamCa, Entry, FederatedBundle,
@@ -321,6 +321,7 @@ fn cluster_command() -> impl Strategy<Value = Command> {
         1 => admit().prop_map(|founder| Command::Found(Found {
             cluster_id: "other".into(),
             founder: Some(founder),
+            feature_level: FEATURE_LEVEL,
             ..Found::default()
         })),
         3 => admit().prop_map(Command::AdmitMember),
@@ -457,12 +458,6 @@ fn noted_holders() -> impl Strategy<Value = NoteHolders> {
 }
 
 fn ledger_command() -> impl Strategy<Value = Command> {
-    let renewal = (authority_name(), path(), 0u64..3).prop_map(|(authority, path, item)| Renewal {
-        authority: Some(authority),
-        path,
-        item,
-        asked_at: 1,
-    });
     let key = (1u8..3, "k[0-3]", "(/[uv])?", 1u64..3, 1u64..3).prop_map(
         |(kind, id, path, node, boot)| {
             let mut key = vec![kind];
@@ -477,8 +472,7 @@ fn ledger_command() -> impl Strategy<Value = Command> {
     );
     prop_oneof![
         4 => noted_holders().prop_map(Command::NoteHolders),
-        1 => prop::collection::vec(renewal, 0..3)
-            .prop_map(|renewals| Command::ReportRenewals(ReportRenewals { node_id: 1, renewals })),
+        1 => Just(Command::ReportRenewals(ReportRenewals {})),
         1 => prop::collection::vec(key, 1..4).prop_map(|keys| Command::PruneHolders(PruneHolders { keys })),
     ]
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use chancery_raft_store::command::{AdmitMember, Found};
+use chancery_raft_store::command::{AdmitMember, FEATURE_LEVEL, Found};
 use chancery_raft_store::log::LogStore;
 use chancery_raft_store::machine::Builder;
 use chancery_raft_store::model::{Entry, Selector};
@@ -85,7 +85,7 @@ pub(crate) fn found(cluster_id: &str) -> Command {
         cluster_id: cluster_id.into(),
         trust_domain: "example.org".into(),
         founder: Some(admission(1)),
-        founding_peers: Vec::new(),
+        feature_level: FEATURE_LEVEL,
         ..Found::default()
     })
 }

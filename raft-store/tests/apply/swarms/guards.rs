@@ -1,10 +1,10 @@
-//! The rules for swarms from feature level 11.
+//! Prefixes that are reserved for swarms, the limits and ends of revocations, and used proofs.
 
 use chancery_raft_store::command::{
-    EntryFields, EntryUpdate, RaiseFeatureLevel, SWARM_GUARDS_LEVEL, UpdateEntries, UseProof,
-    WithdrawRevocation,
+    EntryFields, EntryUpdate, UpdateEntries, UseProof, WithdrawRevocation,
 };
 use chancery_raft_store::model::PastEpoch;
+use prost::Message as _;
 
 use super::*;
 
@@ -12,17 +12,6 @@ const MINTER: &str = "spiffe://example.org/supervisor";
 const WEEK: i64 = Swarm::LIFETIME_MAX as i64;
 
 impl World {
-    fn with_guards() -> Self {
-        let mut world = Self::with_swarm();
-        world.raise_to_guards();
-        world
-    }
-
-    fn raise_to_guards(&mut self) {
-        let level = SWARM_GUARDS_LEVEL;
-        self.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel { level }));
-    }
-
     fn withdraw(&mut self, path: &str) -> Refusal {
         let command = WithdrawRevocation { path: path.into() };
         self.run(Command::WithdrawRevocation(command)).refusal()
@@ -73,8 +62,8 @@ fn end(outcome: Outcome) -> i64 {
 }
 
 #[test]
-fn create_swarm_or_entry_that_overlaps_is_refused_from_level_11() {
-    let mut world = World::with_swarm();
+fn create_swarm_or_entry_that_overlaps_is_refused() {
+    let mut world = World::new();
     let created = world.create(vec![
         workload("old", "/s/old"),
         workload("web", "/ns/prod/web"),
@@ -84,7 +73,11 @@ fn create_swarm_or_entry_that_overlaps_is_refused_from_level_11() {
             .iter()
             .all(|result| result.refusal() == Refusal::None)
     );
-    world.raise_to_guards();
+    // A migrated state may have an entry below a swarm's prefix.
+    world.rows.insert(
+        Table::Swarms.key(b"s"),
+        World::with_swarm().swarm().encode_to_vec(),
+    );
 
     for prefix in ["/ns", "/ns/prod/web"] {
         assert_eq!(
@@ -121,15 +114,13 @@ fn create_swarm_or_entry_that_overlaps_is_refused_from_level_11() {
 }
 
 #[test]
-fn revoke_repeated_counts_once_also_from_before_level_11() {
+fn revoke_repeated_counts_once() {
     let mut world = World::with_swarm();
     for _ in 0..3 {
         world.time_ms += 1_000;
         world.revoke_as(MINTER, "/s/old").accepted().unwrap();
     }
-    assert_eq!(world.revocation_rows(), ([3, 0, 0], 3));
-    world.raise_to_guards();
-    assert_eq!(world.revocation_rows(), ([1, 1, 0], 1));
+    assert_eq!(world.revocation_rows(), ([1, 1, 1], 1));
     assert_eq!(end(world.revoke("/s/old")), NOW + 603);
 
     for later in [0, 0, 1_000] {
@@ -139,7 +130,7 @@ fn revoke_repeated_counts_once_also_from_before_level_11() {
             world.time_ms / 1_000 + 600
         );
     }
-    assert_eq!(world.revocation_rows(), ([2, 2, 1], 2));
+    assert_eq!(world.revocation_rows(), ([2, 2, 2], 2));
     world.change_cluster(|cluster| cluster.revocations = Revocation::COUNT_MAX);
     assert_eq!(world.revoke("/s/t").refusal(), Refusal::None);
     assert_eq!(world.revoke("/s/u").refusal(), Refusal::TooManyRevocations);
@@ -147,7 +138,7 @@ fn revoke_repeated_counts_once_also_from_before_level_11() {
 
 #[test]
 fn revoke_beyond_the_limit_of_one_minter_leaves_room_for_others() {
-    let mut world = World::with_guards();
+    let mut world = World::with_swarm();
     for task in 0..Revocation::COUNT_OF_MINTER_MAX {
         world
             .revoke_as(MINTER, &format!("/s/{task}"))
@@ -170,7 +161,7 @@ fn revoke_beyond_the_limit_of_one_minter_leaves_room_for_others() {
 
 #[test]
 fn withdraw_ends_exactly_one_revocation() {
-    let mut world = World::with_guards();
+    let mut world = World::with_swarm();
     for path in ["/s/t", "/s/t/a", "/s"] {
         world.revoke_as(MINTER, path).accepted().unwrap();
     }
@@ -194,7 +185,7 @@ fn withdraw_ends_exactly_one_revocation() {
 
 #[test]
 fn revoke_after_a_restore_lasts_for_the_longest_lifetime() {
-    let mut world = World::with_guards();
+    let mut world = World::with_swarm();
     let past = PastEpoch {
         ended_at_ms: START_MS,
         ..PastEpoch::default()
@@ -210,7 +201,7 @@ fn revoke_after_a_restore_lasts_for_the_longest_lifetime() {
 
 #[test]
 fn revoke_in_a_swarm_created_again_covers_the_earlier_identities() {
-    let mut world = World::with_guards();
+    let mut world = World::with_swarm();
     world.claim(1, 1, 1);
     world.delete_swarm();
     world.withdraw("/s");
@@ -223,7 +214,7 @@ fn revoke_in_a_swarm_created_again_covers_the_earlier_identities() {
 #[test]
 fn delete_swarm_within_the_leeway_of_verifiers_revokes() {
     for (later, is_revoked) in [(30, true), (91, false)] {
-        let mut world = World::with_guards();
+        let mut world = World::with_swarm();
         world.claim(1, 1, 1);
         world.time_ms = (NOW + 700 + later) * 1_000;
         world.claim(1, 0, 0);
@@ -234,7 +225,7 @@ fn delete_swarm_within_the_leeway_of_verifiers_revokes() {
 
 #[test]
 fn revoke_minter_lasts_until_its_agents_in_other_swarms_have_ended() {
-    let mut world = World::with_guards();
+    let mut world = World::with_swarm();
     world.update_swarm(|s| s.minters = vec!["spiffe://example.org/bosses/t/a".into()]);
     world.claim(2, 1, 1);
     let bosses = Swarm {
@@ -271,7 +262,7 @@ fn use_proof_twice_is_refused_until_it_has_expired() {
         let digest = vec![byte; 16];
         Command::UseProof(UseProof { digest, expires_at })
     };
-    let mut world = World::with_guards();
+    let mut world = World::with_swarm();
     world.ok(proof(1, NOW + 300));
     world.time_ms += 300_000;
     world.ok(proof(2, NOW + 600));
@@ -279,59 +270,4 @@ fn use_proof_twice_is_refused_until_it_has_expired() {
     world.time_ms += 91_000;
     world.ok(proof(3, NOW + 600));
     assert_eq!(world.of(Table::UsedProofs), 2);
-}
-
-#[test]
-fn feature_level_of_new_commands_and_fields_is_11() {
-    let swarm = Some(Swarm {
-        require_bound_proofs: true,
-        ..swarm()
-    });
-    let commands = [
-        Command::UpdateSwarm(SetSwarm { swarm }),
-        Command::WithdrawRevocation(WithdrawRevocation::default()),
-        Command::UseProof(UseProof::default()),
-        create("s", "/s"),
-    ];
-    assert_eq!(commands.map(|c| c.feature_level()), [11, 11, 11, 10]);
-}
-
-#[test]
-fn feature_level_of_access_tokens_and_users_is_16() {
-    use chancery_raft_store::command::{ApplySet, BeginKey, SetChange, SetObject};
-    use chancery_raft_store::model::{AuthorityKind, SwarmUsers};
-
-    let with_tokens = Swarm {
-        kinds: vec![AuthorityKind::Access.into()],
-        ..swarm()
-    };
-    let with_users = Swarm {
-        users: Some(SwarmUsers::default()),
-        ..swarm()
-    };
-    let in_set = |swarm| {
-        let changes = vec![SetChange {
-            object: Some(SetObject::Swarm(swarm)),
-            ..SetChange::default()
-        }];
-        Command::ApplySet(ApplySet {
-            changes,
-            ..ApplySet::default()
-        })
-    };
-    let commands = [
-        Command::CreateSwarm(SetSwarm {
-            swarm: Some(with_tokens),
-        }),
-        Command::UpdateSwarm(SetSwarm {
-            swarm: Some(with_users.clone()),
-        }),
-        Command::BeginKey(BeginKey {
-            slot: "access/1".into(),
-            ..BeginKey::default()
-        }),
-        in_set(with_users),
-        in_set(swarm()),
-    ];
-    assert_eq!(commands.map(|c| c.feature_level()), [16, 16, 16, 16, 15]);
 }

@@ -6,12 +6,6 @@ use prost::Message as _;
 
 use super::*;
 
-fn world() -> World {
-    let mut world = World::new();
-    world.change_cluster(|cluster| cluster.feature_level = FEATURE_LEVEL);
-    world
-}
-
 /// The command with only the changes of a whole bundle.
 fn changes(world: &World, whole: &Command) -> SyncUpstream {
     let Command::SyncUpstream(whole) = whole else {
@@ -26,7 +20,7 @@ fn changes(world: &World, whole: &Command) -> SyncUpstream {
 
 #[test]
 fn upstream_changes_of_one_key_among_1800_are_small() {
-    let mut world = world();
+    let mut world = World::new();
     let keys = |numbers: std::ops::Range<u32>| -> Vec<_> {
         let keys = numbers.map(|number| key(&format!("{number:032}")));
         keys.chain([root("r")]).collect()
@@ -45,12 +39,11 @@ fn upstream_changes_of_one_key_among_1800_are_small() {
 
 #[test]
 fn sync_upstream_changes_for_another_bundle_are_refused() {
-    let mut world = world();
+    let mut world = World::new();
     world.ok(sync(1, &[root("r"), key("k")]));
     let late = changes(&world, &sync(3, &[root("r"), key("k")]));
     world.ok(sync(2, &[root("r")]));
     let late = Command::SyncUpstream(late);
-    assert_eq!(late.feature_level(), 14);
     assert_eq!(world.refused(late), Refusal::Conflict);
 }
 
@@ -93,7 +86,7 @@ proptest! {
         commands in prop::collection::vec(any_command(), 1..12),
     ) {
         let [mut by_whole, mut by_changes] = [(); 2].map(|()| {
-            let mut world = world();
+            let mut world = World::new();
             activate(&mut world, AuthorityKind::Jwt, 1, "");
             activate(&mut world, AuthorityKind::Jwt, 2, "");
             world

@@ -109,10 +109,8 @@ pub(crate) fn found() -> Cluster {
             trust_domain: "example.org".into(),
             founder,
             founding_peers: vec!["node:8443".into()],
+            feature_level: FEATURE_LEVEL,
             ..Default::default()
-        }),
-        Command::RaiseFeatureLevel(RaiseFeatureLevel {
-            level: FEATURE_LEVEL,
         }),
         department("ads"),
         department("pay"),

@@ -1,4 +1,4 @@
-//! The commands and the records of feature level 20, as their stored samples have them.
+//! Stored samples of locks.
 
 use chancery_raft_store::Command;
 use chancery_raft_store::command::{ChangeLocks, LiftLocks, LockChange, SetLocks};

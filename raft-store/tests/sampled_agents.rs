@@ -1,11 +1,16 @@
-//! The fields of feature level 22, as their stored samples have them.
+//! Stored samples of agents' keys, renewals, enrolments and remembered requests.
 
-use chancery_raft_store::command::RenewAgent;
+use chancery_raft_store::command::{AttestAgent, RenewAgent};
 use chancery_raft_store::model::{DownstreamMember, Invitation, RequestMemory};
 
 use crate::samples::{Sample, message};
 
 pub(crate) fn records() -> Vec<(String, Sample)> {
+    let attestation = AttestAgent {
+        key_sha256: vec![1; 32],
+        is_key_unproven: true,
+        ..AttestAgent::default()
+    };
     let renewal = RenewAgent {
         caller_serial: "1".into(),
         ..RenewAgent::default()
@@ -26,6 +31,10 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         (
             "record-request-memory-with-time".to_owned(),
             message(memory),
+        ),
+        (
+            "record-attestation-with-unproven-key".to_owned(),
+            message(attestation),
         ),
         ("record-refused-member".to_owned(), message(member)),
         ("record-renewal-with-caller".to_owned(), message(renewal)),

@@ -1,4 +1,4 @@
-//! The fields of feature level 24, as their stored samples have them.
+//! Stored samples of origins.
 
 use chancery_raft_store::command::{AttestAgent, ImportBan};
 use chancery_raft_store::model::{

@@ -1,4 +1,4 @@
-//! The commands and fields of feature level 23, as their stored samples have them.
+//! Stored samples of clock jumps, compromised authorities and interrupted logins.
 
 use chancery_raft_store::command::{
     AuthorityName, ClaimLogin, MarkCompromised, RecordTime, SetClock, SetLocks,

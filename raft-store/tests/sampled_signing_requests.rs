@@ -1,4 +1,4 @@
-//! Samples of the commands and records of feature level 18.
+//! Stored samples of signing requests.
 
 use chancery_raft_store::Command;
 use chancery_raft_store::command::{RecordAuthority, SetSigningRequest};

@@ -1,4 +1,4 @@
-//! The commands and the records of feature level 19, as their stored samples have them.
+//! Stored samples of invitations and inherited authorities.
 
 use chancery_raft_store::Command;
 use chancery_raft_store::command::{
