@@ -1,17 +1,18 @@
 //! Targets for `chancery-raft-store`: messages from peers and files read from disk.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::ops::Bound;
 
-use chancery_raft_store::apply::{Applied, apply as apply_proposal};
-use chancery_raft_store::command::FEATURE_LEVEL;
+use chancery_raft_store::apply::{Applied, ApplyError, apply as apply_proposal};
+use chancery_raft_store::command::{FEATURE_LEVEL, OLDEST_LEVEL};
 use chancery_raft_store::high_water::HighWater;
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::model::Origin;
-use chancery_raft_store::snapshot::{self, Encoder, Header};
+use chancery_raft_store::snapshot::{self, Encoder, Header, Snapshots};
 use chancery_raft_store::store::{Row, StoreError};
 use chancery_raft_store::view::{Table, View, Writes};
-use chancery_raft_store::{Command, Directory, Proposal, codec};
+use chancery_raft_store::{Command, Directory, Proposal, codec, migrate};
 use prost::Message as _;
 
 /// The targets of this module.
@@ -91,15 +92,21 @@ pub fn apply(data: &[u8]) {
     let mut state = State::default();
     let mut directory = Directory::default();
     for (index, proposal) in (1u64..).zip(proposals(data)) {
-        let Ok(proposal) = codec::decode_proposal(proposal) else {
+        let Ok(mut proposal) = codec::decode_proposal(proposal) else {
             continue;
         };
-        // The leader proposes only a level that every member knows. Any other stops a node on
-        // purpose.
-        if let Some(Command::RaiseFeatureLevel(raise)) = &proposal.command
-            && raise.level > FEATURE_LEVEL
-        {
-            continue;
+        // A level that this version does not support stops a node on purpose.
+        match &mut proposal.command {
+            Some(Command::RaiseFeatureLevel(raise)) if raise.level > FEATURE_LEVEL => {
+                let stopped = apply_proposal(&state, &Writes::new(), index, &proposal);
+                assert!(matches!(stopped, Err(ApplyError::NewerLevel { .. })));
+                continue;
+            }
+            // Otherwise most inputs would not reach the rules.
+            Some(Command::Found(found)) => {
+                found.feature_level = found.feature_level.clamp(OLDEST_LEVEL, FEATURE_LEVEL);
+            }
+            _ => {}
         }
         let applied = state.rule(index, &proposal);
         let again = state.rule(index, &proposal);
@@ -170,6 +177,7 @@ pub fn snapshot(data: &[u8]) {
 }
 
 fn read_snapshot(data: &[u8]) {
+    let _ = is_older_snapshot(data);
     let Some((header, rows)) = decode_snapshot(data) else {
         return;
     };
@@ -180,6 +188,15 @@ fn read_snapshot(data: &[u8]) {
     }
     let written = encoder.finish().expect("a vector takes all");
     assert!(decode_snapshot(&written) == Some((header, rows)));
+}
+
+/// The cluster's record is read from the first rows of a file, before the rest is checked.
+fn is_older_snapshot(data: &[u8]) -> Result<bool, StoreError> {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let snapshots = Snapshots::open(directory.path()).expect("an empty directory opens");
+    let (snapshot, mut file) = snapshots.begin("fuzz").expect("a new file");
+    file.write_all(data).expect("room for the file");
+    migrate::is_older_snapshot(&snapshot)
 }
 
 fn decode_snapshot(data: &[u8]) -> Option<(snapshot::Header, Writes)> {
@@ -212,6 +229,7 @@ pub fn backup(data: &[u8]) {
 }
 
 fn judge_backup(data: &[u8]) {
+    let _ = is_older_snapshot(data);
     let Ok(verified) = snapshot::verify(data) else {
         return;
     };
