@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::io::{BufReader, Read};
 
 use aws_lc_rs::digest::{SHA256, digest};
-use chancery_raft_store::survivor::StoreSummary;
 use chancery_raft_store::model::{
     Authority, AuthorityKind, AuthorityStatus, BundleAuthority, Lock, Member,
 };
 use chancery_raft_store::store::StoreError;
+use chancery_raft_store::survivor::StoreSummary;
 use chancery_raft_store::view::Table;
 use chancery_raft_store::{Directory, snapshot};
 use prost::Message as _;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use chancery_audit_log::read::{Filter, Start, page};
 use chancery_base::environment::Stopwatch;
-use chancery_raft_store::command::{AdmitMember, CreateEntries, Found};
+use chancery_raft_store::command::{AdmitMember, CreateEntries, FEATURE_LEVEL, Found};
 use chancery_raft_store::model::{Entry, Selector};
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::rocks::RocksStore;
@@ -41,6 +41,7 @@ fn found() -> Command {
             spki_sha256: vec![1; 32],
             ..AdmitMember::default()
         }),
+        feature_level: FEATURE_LEVEL,
         ..Found::default()
     })
 }

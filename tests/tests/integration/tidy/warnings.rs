@@ -15,7 +15,8 @@ const ONCE: &str = "
     lib/base/src/service_manager.rs lib/client/src/state.rs hsm/src/pkcs11/mod.rs node/cluster/src/disk/reserve.rs
     node/cluster/src/lib.rs node/cluster/src/membership.rs node/src/app/ca_keys.rs node/src/app/data_dir.rs
     node/src/app/faults.rs node/src/app/founding.rs node/src/app/joining.rs node/src/app/own_files.rs
-    node/src/app/recovery.rs node/services/admin/src/keys.rs node/services/spire/src/trust_domain.rs
+    node/src/app/recovery.rs node/src/backup/migration.rs
+    node/services/admin/src/keys.rs node/services/spire/src/trust_domain.rs
     node/transport/src/limits.rs node/web/src/acme/store.rs raft-store/src/log/mod.rs
     raft-store/src/store/tail.rs node/cluster/src/stateful_set.rs node/attest/src/aws_iid/endpoints.rs";
 
