@@ -134,7 +134,8 @@ impl Stored {
             let status = self.cli(node, "cluster status")?;
             let members = status["members"].as_array().context("no members")?;
             let is_equal = |member: &Value| {
-                member["not_ready"].is_null() && member["state_digest"] == members[0]["state_digest"]
+                member["not_ready"].is_null()
+                    && member["state_digest"] == members[0]["state_digest"]
             };
             let is_ready =
                 status["ready"] == true && members.len() == count && members.iter().all(is_equal);
