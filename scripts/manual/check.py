@@ -6,7 +6,17 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from pages import DOCS, RELEASED, SUMMARY, Link, headings, links, read, redirects, resolve
+from pages import (
+    DOCS,
+    RELEASED,
+    SUMMARY,
+    Link,
+    headings,
+    links,
+    read,
+    redirects,
+    resolve,
+)
 
 # Stored data, other projects' text, and the broken links that test this program.
 UNCHECKED = ("tests/fuzz/corpus/", "tests/samples/", "raft-store/tests/samples/", "tests/vectors/", "scripts/advisories.txt", "scripts/manual/test_")
