@@ -227,7 +227,7 @@ async fn exec_forwards_signals_and_sends_one_for_each_renewal() -> anyhow::Resul
     let mut deaf = host.start(&[], "echo ready; exec sleep 1000")?;
     deaf.prints("ready")?;
     host.api.renew()?;
-    deaf.says("signal 1 is not sent")?;
+    deaf.says("SIGHUP is not sent")?;
     deaf.signal(rustix::process::Signal::TERM)?;
     ensure!(deaf.exit_code()? == 143);
 
@@ -249,10 +249,32 @@ async fn exec_script_with_a_trap_gets_no_default_signal_and_a_warning() -> anyho
     let mut running = host.start(&[], LISTENER)?;
     running.prints("ready")?;
     host.api.renew()?;
-    running.says("a shell script with a trap needs -signal HUP")?;
+    running.says("a shell script with a trap for SIGHUP needs -signal HUP")?;
     running.signal(rustix::process::Signal::TERM)?;
     ensure!(running.exit_code()? == 9);
     ensure!(running.stdout.next()?.is_none(), "it was notified");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exec_blames_the_renewal_only_if_nobody_stopped_the_command() -> anyhow::Result<()> {
+    let mut host = Host::new()?;
+    host.api.renew()?;
+    for (end, code, is_blamed) in [
+        ("trap - HUP; kill -HUP $$", 129, true),
+        ("kill -TERM $$", 143, false),
+    ] {
+        let script = format!("trap '{end}' HUP; echo ready; while sleep 0.02; do :; done");
+        let mut running = host.start(&HANGUP, &script)?;
+        running.prints("ready")?;
+        host.api.renew()?;
+        ensure!(running.exit_code()? == code);
+        let said = running.stderr.next()?.unwrap_or_default();
+        ensure!(
+            said.contains("ended after the signal") == is_blamed,
+            "{end}: {said}"
+        );
+    }
     Ok(())
 }
 
@@ -267,7 +289,7 @@ async fn exec_renewal_during_the_start_is_signalled_once_the_command_handles_it(
     let mut running = host.start(&HANGUP, &script)?;
     running.prints("starting")?;
     host.api.renew()?;
-    running.says("signal 1 is not sent until")?;
+    running.says("SIGHUP is not sent until")?;
     std::fs::write(go, "")?;
     running.prints("ready")?;
     running.prints("notified")?;

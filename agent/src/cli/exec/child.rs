@@ -50,8 +50,8 @@ pub(super) struct Child {
     pending: Option<Signal>,
     /// The reason why a renewal may have no effect is logged once.
     has_warned: bool,
-    /// When the last renewal signal was sent.
-    signalled_at: Option<Instant>,
+    /// The last renewal signal, and when it was sent.
+    signalled: Option<(Signal, Instant)>,
     /// The user has not chosen what happens at a renewal, so the command started with SIGHUP ignored.
     has_default_signal: bool,
     /// The command started in a terminal, with SIGHUP ignored.
@@ -77,7 +77,7 @@ impl Child {
             stopping_since: None,
             pending: None,
             has_warned: false,
-            signalled_at: None,
+            signalled: None,
             has_default_signal,
             ignores_terminal: has_default_signal && terminal().is_some(),
         })
@@ -94,12 +94,17 @@ impl Child {
             self.send_pending();
         }
         let code = exit_code(self.wait_for_all().await?);
-        let is_soon = |at: Instant| at.elapsed() < SIGNAL_EFFECT_TIME;
-        let is_hangup = code == signals::exit_code(Signal::HUP.as_raw());
-        match (&self.state, self.signalled_at) {
+        let is_ended_by = |signal: Signal| code == signals::exit_code(signal.as_raw());
+        let is_stopped = [Signal::INT, Signal::TERM, Signal::KILL]
+            .into_iter()
+            .any(is_ended_by);
+        let is_cause = |signal, at: Instant| {
+            is_ended_by(signal) || !is_stopped && at.elapsed() < SIGNAL_EFFECT_TIME
+        };
+        match (&self.state, self.signalled) {
             (State::Restart, _) => return Ok(Exit::Restart),
             (State::End, _) => return Ok(Exit::Stopped(code)),
-            (_, Some(at)) if is_hangup || is_soon(at) => log_end_after_signal("the command"),
+            (_, Some((signal, at))) if is_cause(signal, at) => log_end_after_signal("the command"),
             _ => {}
         }
         Ok(Exit::Own(code))
@@ -169,7 +174,7 @@ impl Child {
                 );
             }
             Ok(true) => {
-                self.signalled_at = Some(Instant::now());
+                self.signalled = Some((signal, Instant::now()));
                 self.send(signal);
             }
             // Most signals would end a command without a handler. It may still be starting, and
@@ -184,11 +189,11 @@ impl Child {
 
     fn warn(&mut self, signal: Signal, why: &str) {
         if !std::mem::replace(&mut self.has_warned, true) {
-            let number = signal.as_raw();
+            let name = signals::name(signal);
             log(&format!(
-                "the files were renewed; signal {number} {why}. The command may keep its old \
+                "the files were renewed; {name} {why}. The command may keep its old \
                  SVID until that expires: use -restart or -reload, -signal NAME if it reloads on a signal \
-                 (a shell script with a trap needs -signal HUP), or -signal none if it rereads the files by itself"
+                 (a shell script with a trap for SIGHUP needs -signal HUP), or -signal none if it rereads the files by itself"
             ));
         }
     }

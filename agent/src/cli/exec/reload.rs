@@ -102,10 +102,10 @@ fn send(signal: Signal, pid_file: &Path) -> anyhow::Result<()> {
     let pid = pid.filter(|pid| *pid > 0).and_then(Pid::from_raw);
     let pid = pid.context("does not begin with a process ID")?;
     // Most signals would end a process without a handler.
-    let number = signal.as_raw();
     ensure!(
         handles(pid, signal)?,
-        "the process does not handle signal {number}; if it never does, use -reload"
+        "the process does not handle {}; if it never does, use -reload",
+        super::signals::name(signal)
     );
     kill_process(pid, signal)?;
     tokio::spawn(async move {

@@ -19,6 +19,23 @@ const FORWARDED: [Signal; 6] = [
     Signal::USR2,
 ];
 
+/// The signals that a user can choose for renewals.
+const NAMES: [(&str, Signal); 7] = [
+    ("HUP", Signal::HUP),
+    ("INT", Signal::INT),
+    ("QUIT", Signal::QUIT),
+    ("TERM", Signal::TERM),
+    ("USR1", Signal::USR1),
+    ("USR2", Signal::USR2),
+    ("WINCH", Signal::WINCH),
+];
+
+/// The name of a signal for renewals, such as `SIGHUP`.
+pub(super) fn name(signal: Signal) -> String {
+    let known = NAMES.iter().find(|(_, known)| *known == signal);
+    format!("SIG{}", known.map_or("?", |(name, _)| name))
+}
+
 /// Signals to this process.
 pub(super) struct Signals(Vec<(Signal, tokio::signal::unix::Signal)>);
 
@@ -69,17 +86,11 @@ impl FromStr for OnRenewal {
     type Err = &'static str;
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
-        let signal = match name.strip_prefix("SIG").unwrap_or(name) {
-            "none" => return Ok(Self::Nothing),
-            "HUP" => Signal::HUP,
-            "INT" => Signal::INT,
-            "QUIT" => Signal::QUIT,
-            "TERM" => Signal::TERM,
-            "USR1" => Signal::USR1,
-            "USR2" => Signal::USR2,
-            "WINCH" => Signal::WINCH,
-            _ => return Err("must be HUP, INT, QUIT, TERM, USR1, USR2, WINCH or none"),
-        };
-        Ok(Self::Send(signal))
+        let name = name.strip_prefix("SIG").unwrap_or(name);
+        match NAMES.iter().find(|(known, _)| *known == name) {
+            Some((_, signal)) => Ok(Self::Send(*signal)),
+            None if name == "none" => Ok(Self::Nothing),
+            None => Err("must be HUP, INT, QUIT, TERM, USR1, USR2, WINCH or none"),
+        }
     }
 }
