@@ -79,8 +79,9 @@ impl Service<Request<Body>> for Channel {
         let Self { mut route, version } = self.clone();
         Box::pin(async move {
             let path = request.uri().path().to_owned();
+            version.before(&route, &path).await?;
             let (head, body) = route.call(request).await?.into_parts();
-            version.check(&route, &path, &head.headers).await?;
+            version.after(&route, &path, &head.headers).await?;
             Ok(Response::from_parts(head, body))
         })
     }

@@ -33,6 +33,9 @@ use tokio::sync::oneshot;
 
 use crate::local_verb::{LocalVerb, RunLocal};
 
+/// The method by which a command asks for the server's version. A script need not have its answer.
+pub const DISCOVERY: &str = "/chancery.access.v1.SignIns/GetDiscovery";
+
 /// The response to one call.
 pub struct Answer {
     path: &'static str,
@@ -244,8 +247,14 @@ pub(crate) async fn answer(
     let message = body.to_bytes().slice(FRAME_HEADER_BYTES..);
 
     let mut script = script.lock().unwrap();
-    script.requests.push(message);
-    let answer = match script.answers.pop_front() {
+    let is_scripted = script.answers.front().is_some_and(|next| next.path == path);
+    let next = if path == DISCOVERY && !is_scripted {
+        Some(Answer::refusal(DISCOVERY, 12, "not what the test expects"))
+    } else {
+        script.requests.push(message);
+        script.answers.pop_front()
+    };
+    let answer = match next {
         Some(answer) if answer.path == path => answer,
         Some(answer) if answer.path == "hang up" => return Err(io::Error::other("hung up")),
         _ => Answer::refusal("", 12, "not what the test expects"),

@@ -24,9 +24,7 @@ use tokio::runtime::Runtime;
 use tokio_rustls::TlsAcceptor;
 
 use super::COUNT;
-use crate::testing::{Answer, Outcome, Script, answer, no_local_verbs, run_in};
-
-const DISCOVERY: &str = "/chancery.access.v1.SignIns/GetDiscovery";
+use crate::testing::{Answer, DISCOVERY, Outcome, Script, answer, no_local_verbs, run_in};
 
 /// How a node treats connections and `GetDiscovery`.
 #[derive(Clone, Copy, Default, PartialEq)]

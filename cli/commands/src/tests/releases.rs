@@ -1,17 +1,18 @@
 //! Servers of other releases, and SPIRE's.
 
 use chancery_admin_client::Connection;
+use chancery_api::chancery::access::v1::GetDiscoveryResponse;
 use chancery_api::chancery::cluster::v1::StatusResponse;
 use chancery_api::chancery::inspect::v1::Host;
 use chancery_api::chancery::lock::v1::locks_client::LocksClient;
-use chancery_api::chancery::lock::v1::{Effect, ListLocksRequest, ListLocksResponse};
+use chancery_api::chancery::lock::v1::{ListLocksRequest, ListLocksResponse};
 use chancery_api::chancery::rotation::v1::Plan;
 use chancery_api::chancery::set::v1::GetDifferencesResponse;
 use chancery_api::spire::api::server::entry::v1::CountEntriesResponse;
 
 use super::COUNT;
 use super::fake_node::Cluster;
-use crate::testing::{Answer, FakeServer, cluster_status};
+use crate::testing::{Answer, DISCOVERY, FakeServer, cluster_status};
 
 const STATUS: &str = "/chancery.cluster.v1.Cluster/Status";
 const LIST_LOCKS: &str = "/chancery.lock.v1.Locks/ListLocks";
@@ -33,41 +34,29 @@ fn locks(next_page_token: &str) -> Answer {
 }
 
 #[test]
-fn command_too_old_server_fails_after_its_first_answer() {
+fn command_too_old_server_fails_after_its_first_read_and_before_a_write() {
     let status = || Answer::ok(STATUS, &StatusResponse::default());
-    let effect = |path| Answer::ok(path, &Effect::default());
+    let discovery = Answer::ok(DISCOVERY, &GetDiscoveryResponse::default());
+    let no_discovery = Answer::refusal(DISCOVERY, 12, "unknown service");
     let host = Answer::ok("/chancery.inspect.v1.Inspect/GetHost", &Host::default());
     let plan = Answer::ok("/chancery.rotation.v1.Rotation/GetPlan", &Plan::default());
     let differences = Answer::ok(
         "/chancery.set.v1.Sets/GetDifferences",
         &GetDifferencesResponse::default(),
     );
-    for (line, first, is_write) in [
-        ("status", status(), false),
-        ("cluster status", status(), false),
-        ("rotate -revokeFileKeys", plan, false),
-        ("apply -yes -", differences, false),
-        ("lock -host web-1 -reason lost", host, false),
-        (
-            "lock -person alice -reason phished",
-            effect("/chancery.lock.v1.Locks/CreateLock"),
-            true,
-        ),
-        (
-            "rekey -spiffeID /web",
-            effect("/chancery.lock.v1.Locks/Rekey"),
-            true,
-        ),
+    for (line, first) in [
+        ("status", status()),
+        ("cluster status", status()),
+        ("rotate -revokeFileKeys", plan),
+        ("apply -yes -", differences),
+        ("lock -host web-1 -reason lost", host),
+        ("lock -person alice -reason phished", discovery),
+        ("rekey -spiffeID /web", no_discovery),
     ] {
         let server = FakeServer::start([first.of_version(None), status_of("0.3.0")]);
         let outcome = server.run_with_input(line, "set: shop\n");
         assert_eq!((outcome.code, &*outcome.out), (1, ""), "{line}");
         assert!(outcome.err.contains(TOO_OLD), "{line}: {}", outcome.err);
-        assert_eq!(
-            outcome.err.contains("may have been applied"),
-            is_write,
-            "{line}"
-        );
         assert_eq!(server.raw_requests().len(), 2, "{line}");
     }
 }
