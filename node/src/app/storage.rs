@@ -66,6 +66,7 @@ impl OpenStorage {
         let mut storage = Storage::open(Arc::clone(&store), snapshots, data_dir, &node.owner())?;
         check_owner(&storage, node)?;
         let journal = storage.machine.keep_journal()?;
+        crate::backup::log_migration(data_dir);
         crate::backup::log_epoch(&storage.registry, data_dir);
         #[cfg(feature = "faults")]
         let storage = super::faults::with_faults(storage);

@@ -165,16 +165,6 @@ impl DataDir {
         items(&self.dir)
     }
 
-    /// The folders with earlier states, and then the directory itself.
-    pub(super) fn states(&self) -> Result<Vec<PathBuf>, BackupError> {
-        Ok(names(&self.dir)?
-            .into_iter()
-            .filter(|name| name.starts_with(OLD_STATE) || name.starts_with(SET_ASIDE))
-            .map(|name| self.dir.join(name))
-            .chain([self.dir.clone()])
-            .collect())
-    }
-
     /// Creates an empty folder for a new state.
     pub(super) fn stage(&self) -> Result<StagedState, BackupError> {
         let path = self.dir.join(STAGED);
@@ -193,7 +183,7 @@ impl DataDir {
         now_ms: i64,
         cluster_id: &str,
     ) -> Result<Option<PathBuf>, BackupError> {
-        let name = format!("{OLD_STATE}{now_ms}-{cluster_id}");
+        let name = old_state_name(now_ms, cluster_id);
         let old_state = self.dir.join(&name);
         fs::write(staged.path.join(OLD_STATE), name)
             .map_err(failed("cannot write", &staged.path))?;
@@ -210,6 +200,21 @@ impl DataDir {
         complete_exchange(&self.dir)?;
         Ok(old_state.exists().then_some(old_state))
     }
+}
+
+/// The folders with earlier states, and then the directory itself.
+pub(super) fn states(dir: &Path) -> Result<Vec<PathBuf>, BackupError> {
+    Ok(names(dir)?
+        .into_iter()
+        .filter(|name| name.starts_with(OLD_STATE) || name.starts_with(SET_ASIDE))
+        .map(|name| dir.join(name))
+        .chain([dir.to_owned()])
+        .collect())
+}
+
+/// The name of the folder to which [`DataDir::exchange`] moves the old state.
+pub(super) fn old_state_name(now_ms: i64, cluster_id: &str) -> String {
+    format!("{OLD_STATE}{now_ms}-{cluster_id}")
 }
 
 /// Completes an exchange that was interrupted. The caller must have locked the data directory.

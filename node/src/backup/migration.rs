@@ -1,6 +1,7 @@
 //! The start of a server on a state from before the last release's feature level.
 
 use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
@@ -11,8 +12,9 @@ use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::migrate::{self, OlderState};
 use chancery_raft_store::store::Store;
 use chancery_server_config::Config;
+use serde::{Deserialize, Serialize};
 
-use super::exchange::{DataDir, failed, step};
+use super::exchange::{DataDir, failed, old_state_name, step};
 use super::new_store;
 use super::recovery::lost_data;
 use crate::app::{LockedDataDir, open_snapshots, open_store};
@@ -22,6 +24,20 @@ const BRIDGE_VERSION: &str = "0.5.0";
 /// Most log entries that an error lists.
 const LISTED_MAX: usize = 10;
 const RUNBOOK: &str = "docs/runbooks/upgrade.md#from-a-version-before-050";
+const RECOVERY_COSTS: &str =
+    "A recovery gives the cluster a new ID, and ends all sign-ins, invitations and unused tokens.";
+/// File in the data directory with the [`Report`].
+const REPORT_FILE: &str = "migrated-from";
+
+/// The fields of the audit event.
+#[derive(Serialize, Deserialize)]
+struct Report {
+    from_level: u32,
+    to_level: u32,
+    log_index: u64,
+    /// Name of the folder with the old state.
+    folder: String,
+}
 
 /// Migrates the state in the data directory if it is below [`OLDEST_LEVEL`]. The old state is kept.
 ///
@@ -77,7 +93,7 @@ pub(crate) fn migrate_older_state(
             "{refusal}. The server stopped before it had applied its whole log, and this version's rules may give {} of \
              the remaining log entries another result: {}. Either start version {BRIDGE_VERSION} or the previous \
              version once, which applies them by the old rules, and stop it again. Or run `chancery cluster recover`, \
-             which applies them by the new rules and lists each result. See {RUNBOOK}",
+             which applies them by the new rules and lists each result. {RECOVERY_COSTS} See {RUNBOOK}",
             uncertain.len(),
             Vec::from_iter(listed).join("; ")
         );
@@ -90,16 +106,37 @@ pub(crate) fn migrate_older_state(
         }
     }
     staged.keep_other_files()?;
-    let kept_in = data_dir.exchange(staged, SystemClock.now_unix_ms(), &record.cluster_id)?;
-    tracing::warn!(
-        target: "chancery::audit",
-        event = "state_migrated",
-        from_level = older.level,
-        to_level = OLDEST_LEVEL,
-        log_index = older.last,
-        folder = %kept_in.unwrap_or_default().display(),
-    );
+    let now_ms = SystemClock.now_unix_ms();
+    let report = Report {
+        from_level: older.level,
+        to_level: OLDEST_LEVEL,
+        log_index: older.last,
+        folder: old_state_name(now_ms, &record.cluster_id),
+    };
+    let path = staged.path().join(REPORT_FILE);
+    fs::write(&path, serde_json::to_vec(&report)?).map_err(failed("cannot write", &path))?;
+    data_dir.exchange(staged, now_ms, &record.cluster_id)?;
     Ok(())
+}
+
+/// Writes the audit event of a migration while its old state is kept. Called at each start, because a server can crash
+/// between its migration and its first event.
+pub(crate) fn log_migration(data_dir: &Path) {
+    let json = fs::read(data_dir.join(REPORT_FILE)).unwrap_or_default();
+    let Ok(report) = serde_json::from_slice::<Report>(&json) else {
+        return;
+    };
+    let folder = data_dir.join(report.folder);
+    if folder.exists() {
+        tracing::warn!(
+            target: "chancery::audit",
+            event = "state_migrated",
+            from_level = report.from_level,
+            to_level = report.to_level,
+            log_index = report.log_index,
+            folder = %folder.display(),
+        );
+    }
 }
 
 fn ways_for_several_members(older: &OlderState) -> String {
@@ -108,7 +145,7 @@ fn ways_for_several_members(older: &OlderState) -> String {
          {BRIDGE_VERSION} on all members until `chancery cluster status -output json` shows feature_level \
          {OLDEST_LEVEL}, then upgrade again. Without that version: stop all members, and run `chancery cluster \
          recover` on each to see its log position. Repeat it with -yes on the one with the highest, and invite the others \
-         again. If the other members already run this version, only this directory is outdated: run `chancery cluster \
+         again. {RECOVERY_COSTS} If the other members already run this version, only this directory is outdated: run `chancery cluster \
          rejoin -yes` here instead. See {RUNBOOK}",
         older.members.len()
     )

@@ -46,7 +46,7 @@ pub use self::exchange::complete_exchange;
 use self::exchange::{DataDir, SNAPSHOTS, STORE, StagedState, step};
 pub(crate) use self::full::FullBackup;
 pub use self::input::{Depth, Input};
-pub(crate) use self::migration::migrate_older_state;
+pub(crate) use self::migration::{log_migration, migrate_older_state};
 pub use self::recovery::Recovery;
 pub use self::replay::ReplayReport;
 pub(crate) use self::replay::{NEW_ROOT, Replay};

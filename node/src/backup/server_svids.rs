@@ -11,7 +11,7 @@ use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::model::PastEpoch;
 
 use super::BackupError;
-use super::exchange::{DataDir, StagedState};
+use super::exchange::{DataDir, StagedState, states};
 
 /// Copies them from this machine's states of the cluster `past`.
 pub(super) fn keep(
@@ -24,7 +24,10 @@ pub(super) fn keep(
         return Ok(());
     }
     let is_of_cluster = |dir: &Path| matches!(IdentityRecord::load(dir), Ok(Some(record)) if record.cluster_id == past.cluster_id);
-    for dir in data_dir.states()?.iter().filter(|dir| is_of_cluster(dir)) {
+    for dir in states(&data_dir.dir)?
+        .iter()
+        .filter(|dir| is_of_cluster(dir))
+    {
         copy_server_svids(dir, staged.path(), past.state_at_ms.div_euclid(1_000))
             .map_err(io::Error::other)
             .map_err(BackupError::of_store("the retained server SVIDs"))?;

@@ -261,6 +261,7 @@ async fn server_run_killed_at_any_step_of_the_migration_loses_nothing() -> anyho
         let second = stored.start(1, &[])?;
         stored.ready(1, 1).await?;
         stored.check_exports(1, &[]).context(step)?;
+        ensure!(stored.log(1).contains("state_migrated"), "step {step}");
         drop(second);
         fs::remove_dir_all(&data)?;
         copy(&original, &data)?;
