@@ -6,17 +6,19 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use chancery_audit::replay::{Baseline, LaterChanges};
-use chancery_audit_log::find_directories;
+use chancery_audit_log::{PublicKey, SigningKey, Writer, find_directories};
 use chancery_backup::Facts;
 use chancery_base::environment;
 use chancery_commands::ReplayFlags;
 use chancery_explain::shell_word;
 use chancery_raft_store::apply::{Withdrawal, WithdrawalResult};
+use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::migrate::UncertainEntry;
 use chancery_raft_store::model::LockKind;
 use chancery_raft_store::snapshot::Survey;
 use chancery_server_config::Config;
 use chancery_telemetry::rfc3339;
+use chancery_transport::PeerKey;
 use serde::{Deserialize, Serialize};
 
 use super::{BackupError, exchange, input, key_files, undone};
@@ -99,7 +101,8 @@ impl Replay {
             }
             directories.extend(found);
         }
-        let mut later = LaterChanges::read(baseline, &directories);
+        let own_keys = own_audit_keys(&config.data_dir, baseline);
+        let mut later = LaterChanges::read(baseline, own_keys, &directories);
         if flags.skip_replay {
             for change in &mut later.changes {
                 change.withdrawal = None;
@@ -247,6 +250,26 @@ impl fmt::Display for ReplayReport {
         }
         Ok(())
     }
+}
+
+/// The audit keys of the baseline's members that ran on this machine, derived from their pinned peer keys.
+/// A state has no audit key of a member that had not yet recorded a checkpoint.
+fn own_audit_keys(data_dir: &Path, baseline: Baseline<'_>) -> Vec<PublicKey> {
+    let audit_key = |dir: &PathBuf| {
+        let record = IdentityRecord::load(dir).ok()??;
+        let pin = PeerKey::from_pkcs8(&record.peer_key).ok()?.spki_sha256();
+        let mut members = baseline.members.iter();
+        let member = members.find(|member| member.spki_sha256 == pin)?;
+        let writer = Writer {
+            cluster: record.cluster_id.clone(),
+            node: member.node_id,
+        };
+        let key = SigningKey::derive(writer, &record.peer_key);
+        Some(key.public().clone())
+    };
+    // A new machine has no data directory yet.
+    let states = exchange::states(data_dir).unwrap_or_default();
+    states.iter().filter_map(audit_key).collect()
 }
 
 /// What an earlier restore on this machine took from an archive is not in this machine's log.

@@ -17,6 +17,7 @@ use chancery_tests::cluster::{LIMIT, Ports, bin_dir, eventually, root, text};
 use chancery_tests::faults;
 use prost::Message as _;
 use rustix::fs::{FlockOperation, flock};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// Content of an archive in `tests/samples`: the data of a one-node cluster.
@@ -656,6 +657,32 @@ async fn backup_restore_level_11_file_restores_all_entries() -> anyhow::Result<(
 #[tokio::test]
 async fn backup_restore_level_12_file_restores_all_entries() -> anyhow::Result<()> {
     restores_all(&LEVEL_12).await
+}
+
+#[tokio::test]
+async fn backup_restore_file_from_before_the_audit_log_receives_a_later_lock() -> anyhow::Result<()>
+{
+    const LOCKED: &str = "spiffe://example.org/stolen";
+    for sample in [&LEVEL_6, &LEVEL_10] {
+        let opened = Opened::unpack(sample)?;
+        let (mut server, _) = opened.serve().await?;
+        opened.cli(&["lock", "-spiffeID", LOCKED, "-reason", "stolen"])?;
+        // A server signs its log when it stops.
+        kill_process(Pid::from_child(&server.0), Signal::TERM)?;
+        server.0.wait()?;
+        let (config, backup) = (opened.path("chancery.toml"), opened.path("backup"));
+        let mut set_aside = opened.program("chancery")?;
+        set_aside.args(["cluster", "rejoin", "-yes", "-config"]);
+        run(set_aside.arg(&config))?;
+        let mut restore = opened.program("chancery")?;
+        restore.args(["backup", "restore", "-config"]).arg(config);
+        run(restore.arg("-file").arg(backup))?;
+
+        let (_server, _) = opened.serve().await?;
+        let locks = opened.cli(&["lock", "list"])?.to_string();
+        ensure!(locks.contains(LOCKED), "{}: {locks}", sample.archive);
+    }
+    Ok(())
 }
 
 async fn agent_keeps_its_identity(sample: &Sample) -> anyhow::Result<()> {

@@ -131,8 +131,8 @@ impl<'a> Collector<'a> {
         let found = std::mem::take(&mut self.found);
         if found.values().any(|found| found.signatures.is_empty()) {
             problems.extend(self.unverified.iter().map(|writer| format!(
-                "no key in the backup verifies some events of {writer}: the node is newer than the backup, it crashed \
-                 before it signed them, or the files were changed"
+                "no key in the backup verifies some events of {writer}: the node or its audit log is newer than the \
+                 backup, it crashed before it signed them, or the files were changed"
             )));
         }
         let changes = Vec::from_iter(found.into_iter().map(|(id, found)| LaterChange {

@@ -1,6 +1,6 @@
 //! The changes that a cluster made after a backup, and the [`Withdrawal`]s among them that a restore applies.
 //!
-//! Only events that a key in the backup has signed are applied. A lift must meet more conditions (`collect`),
+//! Only events that a member in the backup has signed are applied. A lift must meet more conditions (`collect`),
 //! because a false lock is an outage, but a false lift lets a thief back in.
 
 mod collect;
@@ -72,13 +72,14 @@ pub struct Period {
 }
 
 impl LaterChanges {
-    /// Reads and merges the admin logs of these audit directories.
-    pub fn read(baseline: Baseline<'_>, directories: &[PathBuf]) -> Self {
+    /// Reads and merges the admin logs of these audit directories. `derived` are further keys of the baseline's members.
+    pub fn read(baseline: Baseline<'_>, derived: Vec<PublicKey>, directories: &[PathBuf]) -> Self {
         let keys: Vec<_> = baseline
             .members
             .iter()
             .flat_map(|member| &member.audit_checkpoints)
             .filter_map(|checkpoint| PublicKey::parse(&checkpoint.key))
+            .chain(derived)
             .filter(|key| key.writer.cluster == baseline.cluster.id)
             .collect();
         let mut collector = Collector::new(baseline);

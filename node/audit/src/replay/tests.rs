@@ -104,6 +104,7 @@ fn read(nodes: &[&Node]) -> LaterChanges {
     };
     LaterChanges::read(
         baseline,
+        Vec::new(),
         &Vec::from_iter(nodes.iter().map(|node| node.folder.path().to_owned())),
     )
 }
