@@ -245,7 +245,13 @@ fn find<'a>(directory: &'a Directory, id: &str) -> Option<&'a Authority> {
 
 /// Whether an authority, or the upstream root that it leads to, is tainted.
 fn is_tainted(state: &StateHandle, id: &str) -> bool {
-    find(&state.local(), id).is_some_and(|a| a.tainted || a.upstream_tainted)
+    let directory = state.local();
+    // An authority is marked a moment after its root.
+    let has_tainted_root = |a: &Authority| {
+        let mut roots = directory.federation().authorities();
+        roots.any(|root| root.id == a.upstream_root && root.tainted)
+    };
+    find(&directory, id).is_some_and(|a| a.tainted || a.upstream_tainted || has_tainted_root(a))
 }
 
 /// Whether a change may require another SVID.
