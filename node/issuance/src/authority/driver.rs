@@ -17,7 +17,6 @@ use chancery_cluster::time::ClockError;
 use chancery_conditions::catalogue::authorities::ROOT_WAITS_FOR_PARTNERS;
 use chancery_hsm::{BackendKind, KeyId, KeyRef, KeyType, SignerError};
 use chancery_identity::id::TrustDomain;
-use chancery_raft_store::ChangeKind;
 use chancery_raft_store::command::{
     AuthorityName, BeginKey, Command, PruneAuthorities, RecordServerSvid, Refusal,
     RetireAuthorities,
@@ -25,6 +24,7 @@ use chancery_raft_store::command::{
 use chancery_raft_store::model::{
     Authority, AuthorityKind, AuthorityScope, AuthorityStatus, SigningRequest,
 };
+use chancery_raft_store::{ChangeKind, Directory};
 
 pub(super) use self::keys::jwt_key_id;
 use self::report::{Problem, Report};
@@ -300,14 +300,12 @@ impl Driver {
 
     /// The planner's input, with an error if this node's clock cannot be trusted.
     async fn input(&self, started: Duration, moved: Duration) -> (PlanInput, Option<ClockError>) {
-        let authorities: Vec<Authority> = {
-            let directory = self.state.local();
-            let all = AuthorityKind::ALL
-                .iter()
-                .flat_map(|k| directory.authorities(*k));
-            all.map(|a| (*a).clone()).collect()
+        let all = |directory: &Directory| -> Vec<Authority> {
+            let all = AuthorityKind::ALL.map(|kind| directory.authorities(kind));
+            all.iter().flatten().map(|a| (**a).clone()).collect()
         };
-        let lost = self.lost(&authorities).await;
+        let earlier = all(&self.state.local());
+        let lost = self.lost(&earlier).await;
         let consensus = self.state.consensus();
         let me = consensus.me();
         let clock = consensus.clock();
@@ -315,6 +313,8 @@ impl Driver {
         let now = checked.unwrap_or_else(|_| clock.now_unix_ms());
         let now = now.div_euclid(1000);
         let directory = self.state.local();
+        // Authorities and intents are of one state. Otherwise a finished key could look missing.
+        let authorities = all(&directory);
         self.ca_keys.forget_removed(&directory);
         let mode = self.ca_keys.mode(directory.cluster());
         let can_sign = |a: &&Authority| self.ca_keys.can_sign(a, mode, now);
