@@ -58,8 +58,7 @@ impl Arrival {
             })
     }
 
-    /// An SVID that has just arrived.
-    #[cfg(test)]
+    /// For a certificate that has just arrived, if only its age matters.
     pub(super) fn with_lifetime(seconds: u64) -> Self {
         Self {
             boottime: SystemClock.boottime(),

@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_api::chancery::watch::v1::HeldAuthorities;
+use chancery_client::credentials::Svid;
+use chancery_identity::x509_svid::read_validity;
 
 use super::arrival::Arrival;
 
@@ -21,16 +23,17 @@ pub(super) struct Progress {
 pub(super) struct IssuerTracker {
     /// By entry id: key identifiers of the issuers.
     issuers_by_entry: BTreeMap<String, (Vec<String>, Expiry)>,
-    /// Every issuer and root that this process has seen. Each rotation adds a few. A server ignores
-    /// a report with too many, and then counts the agent as a holder, which is the safe side.
-    known: BTreeSet<String>,
+    /// The roots in the trust bundle.
+    roots: BTreeSet<String>,
+    /// The intermediate CAs that this process has seen, until they expire.
+    intermediates: BTreeMap<String, Expiry>,
     /// Entries whose first SVID was needed, but has not arrived. Their workloads may still use an SVID
-    /// from the agent's previous process, or of a deleted entry, so any known issuer may be in use.
+    /// from the agent's previous process, or of a deleted entry, so any root or intermediate may be in use.
     unserved: BTreeSet<String>,
     reported: BTreeSet<String>,
 }
 
-/// When an SVID expires.
+/// When an SVID or a CA expires.
 #[derive(Debug)]
 struct Expiry {
     /// Unix seconds.
@@ -58,16 +61,33 @@ impl IssuerTracker {
             at: expires_at,
             arrival,
         };
-        let issuers: Vec<_> = issuers.collect();
-        self.known.extend(issuers.iter().cloned());
         self.unserved.remove(entry_id);
         self.issuers_by_entry
-            .insert(entry_id.to_owned(), (issuers, expiry));
+            .insert(entry_id.to_owned(), (issuers.collect(), expiry));
     }
 
     /// Records the key identifiers of the roots in the trust bundle.
     pub(super) fn record_roots(&mut self, roots: impl Iterator<Item = String>) {
-        self.known.extend(roots);
+        self.roots = roots.collect();
+    }
+
+    /// Records the intermediate CAs in the chain of an SVID.
+    pub(super) fn record_intermediates(&mut self, svid: &Svid) {
+        let mut validities = svid.chain.iter().map_while(|der| read_validity(der).ok());
+        let Some((signed_at, _)) = validities.next() else {
+            return;
+        };
+        for (id, (_, expires_at)) in svid.issuers().zip(validities) {
+            self.record_intermediate(id, expires_at, expires_at.abs_diff(signed_at));
+        }
+    }
+
+    /// The CA is valid for at most `seconds` from now.
+    fn record_intermediate(&mut self, id: String, expires_at: i64, seconds: u64) {
+        self.intermediates.entry(id).or_insert_with(|| Expiry {
+            at: expires_at,
+            arrival: Arrival::with_lifetime(seconds),
+        });
     }
 
     /// Records that a request for an SVID has failed. If the refusal `is_definite`, the workload has no
@@ -103,7 +123,8 @@ impl IssuerTracker {
         self.issuers_by_entry.retain(|id, _| has_entry(id));
         self.unserved.retain(|id| has_entry(id));
         let mut key_ids: BTreeSet<String> = agent_issuers.collect();
-        self.known.extend(key_ids.iter().cloned());
+        self.intermediates
+            .retain(|_, expiry| !expiry.has_passed(now));
         let has_unserved = !self.unserved.is_empty();
         if (is_partial || has_unserved) && !self.has_reported() {
             return None;
@@ -116,7 +137,7 @@ impl IssuerTracker {
             .flat_map(|(issuers, _)| issuers);
         key_ids.extend(issuers.cloned());
         if has_unserved {
-            key_ids.extend(self.known.iter().cloned());
+            key_ids.extend(self.roots.iter().chain(self.intermediates.keys()).cloned());
         }
         if is_partial {
             key_ids.extend(self.reported.iter().cloned());
@@ -192,7 +213,8 @@ mod tests {
         assert_eq!(reported(&mut tracker, "at-start", NOW, false), None);
         tracker.record_failure("a", true);
         tracker.record("deleted", ids(&["old"]), NOW + 10, aged());
-        tracker.record_roots(ids(&["root"]));
+        tracker.record_intermediate("old".into(), NOW + 10, 0);
+        tracker.record_roots(ids(&["at-start", "root"]));
         let new = Some(vec!["new".to_owned()]);
         assert_eq!(reported(&mut tracker, "new", NOW, false), new);
         tracker.record_failure("b", false);
@@ -200,6 +222,23 @@ mod tests {
         assert_eq!(reported(&mut tracker, "new", NOW, false), Some(all.into()));
         tracker.record("b", ids(&["new"]), NOW + 10, aged());
         assert_eq!(reported(&mut tracker, "new", NOW, false), new);
+    }
+
+    #[test]
+    fn report_while_an_entry_is_unserved_omits_expired_and_removed_issuers() {
+        let mut tracker = IssuerTracker::default();
+        for rotation in 0..100 {
+            tracker.record_roots(ids(&[&format!("root-{rotation}")]));
+            tracker.record_intermediate(format!("ca-{rotation}"), NOW - 98 + rotation, 0);
+        }
+        tracker.record_intermediate("expired-only-by-the-date".into(), NOW, 3_600);
+        assert!(reported(&mut tracker, "own", NOW, false).is_some());
+        tracker.record_failure("a", false);
+        let in_use = ["ca-99", "expired-only-by-the-date", "own", "root-99"].map(str::to_owned);
+        assert_eq!(
+            reported(&mut tracker, "own", NOW, false),
+            Some(in_use.into())
+        );
     }
 
     #[test]

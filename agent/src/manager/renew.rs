@@ -283,6 +283,7 @@ impl SvidRenewer {
         };
         let now = environment::now();
         let has_entry = |id: &str| registry.entries.contains_key(id);
+        self.issuers.record_intermediates(&svid);
         let report = self
             .issuers
             .report(svid.issuers(), has_entry, now, is_partial);
@@ -413,6 +414,7 @@ impl SvidRenewer {
         self.refusals.remove(&id);
         SVID_REFUSED.clear(&id);
         tracing::debug!(entry = id, spiffe_id = %svid.id, "SVID updated");
+        self.issuers.record_intermediates(svid);
         self.issuers
             .record(&id, svid.issuers(), svid.expires_at, cached.arrival);
         let registry = self.registries.borrow().clone();
