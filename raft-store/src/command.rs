@@ -62,7 +62,9 @@ pub use self::membership::{
     AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken, FEATURE_LEVEL, Found,
     OLDEST_LEVEL, RaiseFeatureLevel, RecordTime, RemoveMember, SetClock, VoterClock,
 };
-pub use self::nested::{KeyChanges, NoteChild, PruneChildren, RetireChild, SyncUpstream};
+pub use self::nested::{
+    KeyChanges, NoteChild, PruneChildren, RetireChild, SetParentServers, SyncUpstream,
+};
 pub use self::outcome::{EntryResult, Outcome, Refusal};
 pub use self::returns::{
     AllowReturns, NoteDownstreamMember, ReturnAgent, ReturnProof, SetReturnWindow,
@@ -114,7 +116,7 @@ pub struct Proposal {
         tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, \
                 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 48, 50, 60, 61, \
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
-                90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106, 110, \
+                90, 91, 92, 93, 94, 95, 100, 101, 102, 103, 104, 105, 106, 110, \
                 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, \
                 140, 141, 142, 143, 150, 151, 152, 153, 154, 155, 160, 161, 162, 169, 170, 171"
     )]
@@ -291,6 +293,12 @@ pub enum Command {
     /// An administrator reports that a downstream cluster is gone.
     #[prost(message, tag = "93")]
     RetireChild(RetireChild),
+    /// Records the addresses of the parent cluster's servers.
+    #[prost(message, tag = "94")]
+    SetParentServers(SetParentServers),
+    /// Sets [`Authority::downstream_waived`](crate::model::Authority::downstream_waived).
+    #[prost(message, tag = "95")]
+    WaiveDownstream(AuthorityName),
     /// Creates a swarm.
     #[prost(message, tag = "100")]
     CreateSwarm(SetSwarm),
@@ -482,6 +490,8 @@ impl Command {
             Self::NoteChild(_) => "note_child",
             Self::PruneChildren(_) => "prune_children",
             Self::RetireChild(_) => "retire_child",
+            Self::SetParentServers(_) => "set_parent_servers",
+            Self::WaiveDownstream(_) => "waive_downstream",
             Self::CreateSwarm(_) => "create_swarm",
             Self::UpdateSwarm(_) => "update_swarm",
             Self::DeleteSwarm(_) => "delete_swarm",
@@ -531,9 +541,15 @@ impl Command {
     }
 
     /// Feature level that the cluster must have reached before the command may be proposed, because a
-    /// member of the last release would stop at it. `None` for a command that the last release knows.
+    /// member of the last release would stop at it or apply it differently. `None` for a command that the last release knows.
     pub fn feature_level(&self) -> Option<u32> {
-        None
+        let is_new = match self {
+            Self::SetParentServers(_) | Self::WaiveDownstream(_) => true,
+            Self::SyncUpstream(command) => command.drops_roots_in_use,
+            Self::NoteChild(command) => command.child.iter().any(|c| c.trusted_roots.is_some()),
+            _ => false,
+        };
+        is_new.then_some(FEATURE_LEVEL)
     }
 }
 

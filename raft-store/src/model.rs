@@ -45,7 +45,7 @@ pub use self::entry::{Entry, Selector};
 pub use self::invitation::{Invitation, Invited};
 pub use self::lock::{Lock, LockKind, LockOwner};
 pub use self::login::{LoginAttempt, LoginRefused, TokenLogin};
-pub use self::nested::{BundleBounds, Child, UpstreamSeen};
+pub use self::nested::{BundleBounds, Child, TrustedRoots, UpstreamSeen};
 pub use self::origin::{ClosedOrigin, Origin, OriginKind};
 pub use self::policy::Policy;
 pub use self::returns::DownstreamMember;

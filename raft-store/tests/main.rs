@@ -48,6 +48,8 @@ mod sampled_records;
 #[cfg(test)]
 mod sampled_returns;
 #[cfg(test)]
+mod sampled_revocations;
+#[cfg(test)]
 mod sampled_sets;
 #[cfg(test)]
 mod sampled_signing_requests;

@@ -429,7 +429,8 @@ pub(crate) fn commands() -> Vec<(String, Sample)> {
         .chain(crate::sampled_signing_requests::commands())
         .chain(crate::sampled_invitations::commands())
         .chain(crate::sampled_locks::commands())
-        .chain(crate::sampled_faults::commands());
+        .chain(crate::sampled_faults::commands())
+        .chain(crate::sampled_revocations::commands());
     all.map(|command| {
         let name = format!("command-{}", command.name());
         let encode = |p: &Proposal| codec::encode_proposal(p);

@@ -52,6 +52,7 @@ pub(crate) fn selector(kind: &str, value: &str) -> Selector {
 
 pub(crate) fn authority() -> Authority {
     Authority {
+        downstream_waived: false,
         vacant: false,
         activated_at: None,
         compromised: false,
@@ -182,6 +183,7 @@ pub(crate) fn bundle_authority() -> BundleAuthority {
 
 pub(crate) fn child() -> Child {
     Child {
+        trusted_roots: None,
         path: "/nested".into(),
         cluster_id: "5f0f1a52-5d6e-4d7a-9b0a-0d3b1c1e2f30".into(),
         name: "payments".into(),
@@ -253,6 +255,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         ..member.clone()
     };
     let cluster = Cluster {
+        parent_servers: Vec::new(),
         id: "c".into(),
         trust_domain: "example.org".into(),
         last_node_id: 3,

@@ -242,6 +242,7 @@ fn samples() -> Vec<(String, Sample)> {
         .chain(crate::sampled_agents::records())
         .chain(crate::sampled_faults::records())
         .chain(crate::sampled_origins::records())
+        .chain(crate::sampled_revocations::records())
         .chain(single)
         .collect()
 }

@@ -5,7 +5,7 @@
 //! The first connection trusts only the configured bundle.
 //!
 //! The messages are in `chancery_client::attest`. [`source`] reads the configured trust bundle,
-//! [`used`] detects new trust bundles and join tokens, and [`unknown_servers`] decides what to do
+//! [`Used`] detects new trust bundles and join tokens, and [`unknown_servers`] decides what to do
 //! when no server has a certificate of a trusted CA.
 
 mod built_in;
@@ -13,7 +13,6 @@ mod configured;
 pub(crate) mod https;
 mod source;
 mod unknown_servers;
-mod used;
 
 use std::path::Path;
 use std::time::Duration;
@@ -29,6 +28,7 @@ use chancery_client::missed_roots;
 use chancery_client::servers::{Servers, is_temporary};
 use chancery_client::state::{Kept, Keys, State, Store};
 use chancery_client::tls::Trust;
+use chancery_client::used::Used;
 use chancery_conditions::catalogue::agent::HOST_LOCKED;
 use tokio::time::Instant;
 use tonic::Code;
@@ -37,7 +37,6 @@ use zeroize::Zeroizing;
 pub(crate) use built_in::check_built_in;
 pub(crate) use source::{check_bundle, new_trust_bundle, note_configured_bundle};
 pub(crate) use unknown_servers::{Action as UnknownServersAction, UnknownServers};
-pub(crate) use used::Used;
 
 use crate::config::Config;
 use crate::plugins::AgentPlugins;

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use chancery_base::environment;
 use chancery_client::tls::Trust;
+use chancery_client::used::{Used, merged, shares_root};
 use chancery_http_client::Roots;
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::TrustDomain;
 use chancery_identity::x509_svid::read_validity;
 
-use super::used::Used;
 use super::{AttestError, https};
 use crate::config::{Bootstrap, BundleFormat, Config};
 
@@ -66,8 +66,7 @@ pub(crate) fn check_bundle(config: &Config) -> Result<(), AttestError> {
 }
 
 /// The roots (DER) to trust instead of the stored ones, if the configured file has a trust bundle
-/// that the agent has not used yet. If the file and the stored bundle share a root, it is unknown
-/// which is newer, so both are trusted until a server sends the current bundle.
+/// that the agent has not used yet.
 pub(crate) fn configured_bundle_if_new(
     config: &Config,
     used: &Used,
@@ -111,20 +110,12 @@ pub(crate) async fn new_trust_bundle(
     }
 }
 
-fn merged(mut roots: Vec<Vec<u8>>, stored: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
-    if roots.iter().any(|root| stored.contains(root)) {
-        let more = stored.iter().filter(|root| !roots.contains(root));
-        roots.extend(more.cloned().collect::<Vec<_>>());
-    }
-    (roots.iter().any(|root| !stored.contains(root))).then_some(roots)
-}
-
 /// Marks the configured bundle as used if it shares a root with the trusted ones: the bundle from
 /// the servers is newer. Otherwise it belongs to another cluster and is used at the next start.
 pub(crate) fn note_configured_bundle(config: &Config, used: &Used, trusted: &[Vec<u8>]) {
     if let Bootstrap::File(path, format) = &config.bootstrap
         && let Ok(trust) = file(&config.trust_domain, path, *format)
-        && trust.roots.iter().any(|root| trusted.contains(root))
+        && shares_root(&trust.roots, trusted)
     {
         used.note_bundle(&trust.roots);
     }

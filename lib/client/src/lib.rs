@@ -37,6 +37,8 @@ pub mod state;
 pub mod suspension;
 pub mod tls;
 #[doc(hidden)]
+pub mod used;
+#[doc(hidden)]
 pub mod version;
 pub mod wire;
 pub mod wit;

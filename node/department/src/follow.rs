@@ -17,11 +17,11 @@ use chancery_client::servers::is_from_server;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::{Members, SelfStatus};
 use chancery_conditions::catalogue::departments::ESTATE_OUTDATED;
-use chancery_identity::bundle::{Bundle, X509Authority};
+use chancery_identity::bundle::X509Authority;
 use chancery_identity::id::TrustDomain;
 use chancery_issuance::upstream::parent::Parent;
 use chancery_issuance::upstream::{KeysInUse, Upstream as _};
-use chancery_raft_store::command::SyncEstate;
+use chancery_raft_store::command::{SetParentServers, SyncEstate};
 use chancery_raft_store::{Actor, Command};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -90,6 +90,7 @@ impl Follower {
                 () = self.until_leading(false) => ESTATE_OUTDATED.clear(""),
                 () = self.follow(&status) => {}
                 () = self.survey(&status) => {}
+                () = self.record_parent_servers() => {}
                 () = yield_to_admitted_voters(&self.state, status.subscribe(), &mut hand_over_at) => {}
                 () = self.stay_known(), if self.is_isolated => {}
             }
@@ -266,21 +267,60 @@ impl Follower {
     /// checkpoints of its audit log, and knows which of its roots have arrived here.
     async fn stay_known(&self) {
         loop {
-            let (reported, keys_in_use) = watch::channel(KeysInUse::default());
+            let (reported, keys_in_use) = watch::channel(self.recorded_roots());
             let (sender, mut bundles) = mpsc::channel(1);
+            // The estate has the same bundle, and only a recorded one counts.
             let confirm = async {
-                while let Some(bundle) = bundles.recv().await {
-                    let Bundle {
-                        x509_authorities: roots,
-                        ..
-                    } = bundle;
-                    let ids = roots.iter().map(X509Authority::authority_id).collect();
-                    reported.send_modify(|keys| keys.root_ids = ids);
+                while !matches!(
+                    tokio::time::timeout(INTERVAL, bundles.recv()).await,
+                    Ok(None)
+                ) {
+                    let roots = self.recorded_roots();
+                    reported
+                        .send_if_modified(|last| std::mem::replace(last, roots.clone()) != roots);
                 }
             };
             let (lost, ()) = tokio::join!(self.parent.follow(keys_in_use, sender), confirm);
             tracing::debug!(error = %lost, "not attached to the parent; this is retried");
             tokio::time::sleep(2 * INTERVAL).await;
+        }
+    }
+
+    fn recorded_roots(&self) -> KeysInUse {
+        let roots = self.parent.recorded_roots().into_iter();
+        let roots = roots.filter_map(|der| X509Authority::new(der, false).ok());
+        let ids: Vec<_> = roots.map(|root| root.authority_id()).collect();
+        KeysInUse {
+            trusted_root_ids: ids.clone(),
+            root_ids: ids,
+            ..KeysInUse::default()
+        }
+    }
+
+    /// Records the parent's addresses for new members, whose enrolment may name only servers that are gone.
+    async fn record_parent_servers(&self) {
+        loop {
+            let command = SetParentServers {
+                addresses: self.parent.members(),
+            };
+            let is_news = {
+                let directory = self.state.local();
+                let cluster = directory.cluster();
+                cluster.is_upgraded() && cluster.parent_servers != command.addresses
+            };
+            if is_news && !command.addresses.is_empty() && command.is_within_limits() {
+                let (actor, command) = (
+                    Actor::internal("parent"),
+                    Command::SetParentServers(command),
+                );
+                if let Err(status) = self.state.write(&actor, command).await {
+                    tracing::debug!(
+                        why = status.message(),
+                        "the parent's addresses are not recorded; this is retried"
+                    );
+                }
+            }
+            tokio::time::sleep(SURVEY_INTERVAL).await;
         }
     }
 }

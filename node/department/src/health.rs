@@ -11,7 +11,7 @@ use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Child, ChildHealth};
 use prost::Message as _;
 
-use crate::{locks, restored};
+use crate::locks;
 
 /// Most clusters in one report.
 const CLUSTERS_MAX: usize = 256;
@@ -205,7 +205,7 @@ pub fn all(directory: &Directory, now: i64) -> Vec<ClusterReport> {
         .filter(|health| {
             directory
                 .child(&health.path, &health.cluster_id)
-                .is_none_or(|child| !restored::is_replaced(directory, child))
+                .is_none_or(|child| !directory.is_replaced(child))
         })
         .flat_map(|health| own_reports(directory, &attached, health, now))
         .collect()

@@ -6,7 +6,6 @@
 //! | [`enrol`] | creates the file and the command of an enrolment |
 //! | [`new_members`] | which members of a department's cluster wait for an enrolment |
 //! | [`returns`] | which nodes may return after their SVID has expired |
-//! | [`restored`] | which records belong to a cluster from before a restore |
 //! | [`roots`] | which roots a downstream cluster has confirmed |
 //! | [`sight`] | what a caller with roles may see |
 //! | [`meter`] | the quota of signatures on this node |
@@ -38,7 +37,6 @@ pub mod new_members;
 pub mod observe;
 mod reach;
 pub mod record;
-pub mod restored;
 pub mod returns;
 pub mod roots;
 pub mod sight;

@@ -6,8 +6,6 @@
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Child};
 
-use crate::restored;
-
 /// Insertion sequence of the newest root with one of these IDs; 0 if the bundle has none of them.
 pub fn newest_root(directory: &Directory, ids: &[String]) -> u64 {
     let own = directory.authorities_of(AuthorityKind::X509);
@@ -28,7 +26,7 @@ pub fn lacks_root(directory: &Directory, child: &Child) -> bool {
     directory
         .authorities_of(AuthorityKind::X509)
         .any(|a| a.status() == AuthorityStatus::Active && lacks_root_of(directory, child, a))
-        && !restored::is_replaced(directory, child)
+        && !directory.is_replaced(child)
 }
 
 /// Whether a cluster has not confirmed the root of this X.509 authority.

@@ -10,6 +10,7 @@ use chancery_issuance::upstream::plugin::PluginUpstream;
 use chancery_issuance::upstream::vault::Vault;
 use chancery_issuance::upstream::{ExistingCa, Settings, Upstream};
 use chancery_plugin::Kind;
+use chancery_raft_store::model::AuthorityKind;
 
 use super::parts::Parts;
 
@@ -82,11 +83,30 @@ pub(super) fn parent(parts: &Parts) -> anyhow::Result<Option<Arc<Parent>>> {
             let bundle = directory.federation().bundle(name);
             bundle.map_or(0, |bundle| bundle.sequence_number)
         });
+        let parent_roots = match &foreign {
+            Some(name) => {
+                let bundle = directory.federation().bundle(name).into_iter();
+                let roots = bundle.flat_map(|bundle| &bundle.x509_authorities);
+                roots.map(|root| root.certificate.clone()).collect()
+            }
+            None => {
+                let roots = directory.federation().authorities_of(AuthorityKind::X509);
+                let roots = roots.iter().filter(|root| root.upstream);
+                roots.map(|root| root.der.clone()).collect()
+            }
+        };
+        let me = state.consensus().me();
         LocalCluster {
+            parent_roots,
+            parent_servers: cluster.parent_servers.clone(),
+            is_restored_here: cluster
+                .past_epochs
+                .last()
+                .is_some_and(|past| past.successor == me),
             audit_checkpoints: chancery_audit::of_members(&directory),
             cluster_id: cluster.id.clone(),
             member_of: state.consensus().cluster_id().to_owned(),
-            node_id: state.consensus().me(),
+            node_id: me,
             has_caught_up,
             department: directory.departments().own().map(|own| own.name.clone()),
             bundle_sequence: federated.unwrap_or(cluster.bundle_sequence),

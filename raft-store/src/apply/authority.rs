@@ -221,6 +221,15 @@ pub(super) fn mark_compromised(txn: &mut Txn<'_>, command: &MarkCompromised) -> 
     Ok(Ok(Outcome::default()))
 }
 
+pub(super) fn waive_downstream(txn: &mut Txn<'_>, command: &AuthorityName) -> Ruling {
+    let Some(mut authority) = txn.authority(command.kind, &command.id)? else {
+        return Ok(Err(Refusal::NotFound));
+    };
+    authority.downstream_waived = true;
+    txn.put_authority(&authority);
+    Ok(Ok(Outcome::default()))
+}
+
 /// The authority stays trusted; holders of its SVIDs are told to replace them.
 pub(super) fn taint(txn: &mut Txn<'_>, command: &AuthorityName) -> Ruling {
     let Some(mut authority) = txn.authority(command.kind, &command.id)? else {

@@ -12,6 +12,7 @@ use super::bundle::named;
 use crate::command::{NoteChild, Outcome, PruneChildren, Refusal, RetireChild};
 use crate::model::{
     AuditCheckpoint, AuthorityKind, AuthorityStatus, BundleAuthority, Child, Department,
+    TrustedRoots,
 };
 use crate::store::StoreError;
 use crate::view::Txn;
@@ -77,6 +78,10 @@ fn is_complete(child: &Child) -> bool {
             &child.audit_checkpoints,
             AuditCheckpoint::OF_CHILD_MAX,
         )
+        && child
+            .trusted_roots
+            .iter()
+            .all(TrustedRoots::is_within_limits)
         && texts.iter().all(|text| text.len() <= Child::TEXT_BYTES_MAX)
 }
 

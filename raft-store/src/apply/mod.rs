@@ -280,6 +280,8 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::NoteChild(c) => child::note(txn, c),
         Command::PruneChildren(c) => child::prune(txn, c),
         Command::RetireChild(c) => child::retire(txn, c),
+        Command::SetParentServers(c) => upstream::set_parent_servers(txn, c),
+        Command::WaiveDownstream(c) => authority::waive_downstream(txn, c),
         Command::RecordDownstreamCa(c) => downstream::record(txn, c),
         Command::CreateFederatedBundles(c) => federation::create_bundles(txn, c),
         Command::UpdateFederatedBundles(c) => federation::update_bundles(txn, c),

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::Ruling;
 use super::bundle::{Presence, kind_of, presence};
-use crate::command::{Outcome, Refusal, SyncUpstream};
+use crate::command::{Outcome, Refusal, SetParentServers, SyncUpstream};
 use crate::model::{
     Authority, AuthorityKind, AuthorityStatus, BundleAuthority, BundleBounds, UpstreamSeen,
 };
@@ -45,6 +45,9 @@ pub(super) fn sync(txn: &mut Txn<'_>, command: &SyncUpstream) -> Ruling {
         changed |= drop_others(txn, command)?;
     }
     changed |= taint_by_root(txn)?;
+    if command.drops_roots_in_use {
+        changed |= retire_without_root(txn)?;
+    }
     let mut stored = txn.bundle_authorities()?;
     stored.retain(|known| known.upstream);
     let bytes: usize = stored.iter().map(BundleAuthority::bytes).sum();
@@ -62,6 +65,14 @@ pub(super) fn sync(txn: &mut Txn<'_>, command: &SyncUpstream) -> Ruling {
         };
         txn.change_cluster(|cluster| cluster.upstream = Some(seen))?;
     }
+    Ok(Ok(Outcome::default()))
+}
+
+pub(super) fn set_parent_servers(txn: &mut Txn<'_>, command: &SetParentServers) -> Ruling {
+    if !command.is_within_limits() {
+        return Ok(Err(Refusal::Malformed));
+    }
+    txn.change_cluster(|cluster| cluster.parent_servers.clone_from(&command.addresses))?;
     Ok(Ok(Outcome::default()))
 }
 
@@ -118,8 +129,7 @@ fn take_over(txn: &mut Txn<'_>, reported: &BundleAuthority) -> Result<bool, Stor
     }
 }
 
-/// Removes authorities that the upstream no longer has. A root under which this cluster still signs
-/// is tainted, and removed once the cluster no longer uses it.
+/// Removes authorities that the upstream no longer has; see [`SyncUpstream::drops_roots_in_use`].
 fn drop_others(txn: &mut Txn<'_>, command: &SyncUpstream) -> Result<bool, StoreError> {
     let reported = identities(&command.authorities);
     let missing = command.key_changes.as_ref().map(|c| identities(&c.missing));
@@ -131,7 +141,7 @@ fn drop_others(txn: &mut Txn<'_>, command: &SyncUpstream) -> Result<bool, StoreE
         .authorities(AuthorityKind::X509.into())?
         .into_iter()
         .filter(|own| own.expires_at > txn.settled().unix_seconds())
-        .filter(|own| own.status() == AuthorityStatus::Active)
+        .filter(|own| own.status() == AuthorityStatus::Active && !command.drops_roots_in_use)
         .map(|own| own.upstream_root)
         .collect();
     let mut changed = false;
@@ -184,6 +194,24 @@ fn taint_by_root(txn: &mut Txn<'_>) -> Result<bool, StoreError> {
     for own in txn.authorities(kind)? {
         let of_upstream = own.has_upstream_root() && own.status() != AuthorityStatus::Revoked;
         if of_upstream && !own.upstream_tainted && !trusted.contains(own.upstream_root.as_str()) {
+            mark_tainted(txn, own);
+            changed = true;
+        }
+    }
+    Ok(changed)
+}
+
+/// Stops signing with authorities whose root has left the bundle, because nobody would accept their SVIDs.
+fn retire_without_root(txn: &mut Txn<'_>) -> Result<bool, StoreError> {
+    let mut changed = false;
+    for mut own in txn.authorities(AuthorityKind::X509.into())? {
+        if own.has_upstream_root()
+            && own.status() == AuthorityStatus::Active
+            && txn
+                .bundle_authorities_named(own.kind, &own.upstream_root)?
+                .is_empty()
+        {
+            own.set_status(AuthorityStatus::Old);
             mark_tainted(txn, own);
             changed = true;
         }

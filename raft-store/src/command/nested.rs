@@ -21,6 +21,31 @@ pub struct SyncUpstream {
     /// Set if the command lists only the JWT and WIT keys that change.
     #[prost(message, optional, tag = "4")]
     pub key_changes: Option<KeyChanges>,
+    /// A missing root is removed even if active authorities are below it, and these stop signing. Otherwise it
+    /// is tainted, and stays until they are replaced.
+    #[prost(bool, tag = "5")]
+    pub drops_roots_in_use: bool,
+}
+
+/// See [`super::Command::SetParentServers`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SetParentServers {
+    /// Each as `host:port`.
+    #[prost(string, repeated, tag = "1")]
+    pub addresses: Vec<String>,
+}
+
+impl SetParentServers {
+    /// Most addresses.
+    pub const COUNT_MAX: usize = 64;
+    /// Longest address: a DNS name with a port.
+    pub const ADDRESS_BYTES_MAX: usize = 260;
+
+    /// Whether `apply` accepts it.
+    pub fn is_within_limits(&self) -> bool {
+        let is_address = |address: &String| (1..=Self::ADDRESS_BYTES_MAX).contains(&address.len());
+        self.addresses.len() <= Self::COUNT_MAX && self.addresses.iter().all(is_address)
+    }
 }
 
 /// What a [`SyncUpstream`] needs instead of the keys that it leaves out; see

@@ -51,6 +51,7 @@ impl Directory {
             authorities: changed.cloned().collect(),
             sequence: whole.sequence,
             keep_missing: whole.keep_missing,
+            drops_roots_in_use: whole.drops_roots_in_use,
             key_changes: Some(KeyChanges {
                 bundle_sequence: self.cluster().bundle_sequence,
                 missing: missing.collect(),

@@ -158,6 +158,9 @@ pub struct Authority {
     /// The cluster's date (Unix seconds) at which it stopped being prepared. Missing if an older version activated it.
     #[prost(int64, optional, tag = "25")]
     pub activated_at: Option<i64>,
+    /// An administrator does not wait for the downstream clusters that cannot report whether they still trust it.
+    #[prost(bool, tag = "26")]
+    pub downstream_waived: bool,
 }
 
 impl Authority {

@@ -126,6 +126,9 @@ pub struct Cluster {
     /// The last bundle that was taken over from the upstream.
     #[prost(message, optional, tag = "86")]
     pub upstream: Option<UpstreamSeen>,
+    /// The servers of the parent cluster, each as `host:port`, if this cluster is enrolled there.
+    #[prost(string, repeated, tag = "87")]
+    pub parent_servers: Vec<String>,
     /// Number of [`super::Revocation`]s that are not withdrawn.
     #[prost(uint64, tag = "100")]
     pub revocations: u64,
@@ -138,6 +141,11 @@ impl Cluster {
     /// Whether the command that founds it was applied.
     pub fn is_founded(&self) -> bool {
         !self.id.is_empty()
+    }
+
+    /// Whether it has reached this version's feature level, so that every command may be proposed.
+    pub fn is_upgraded(&self) -> bool {
+        self.feature_level >= crate::command::FEATURE_LEVEL
     }
 
     /// Its IDs before restores and recoveries, the oldest first, and then the current one.

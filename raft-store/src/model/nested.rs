@@ -47,6 +47,9 @@ pub struct Child {
     /// none.
     #[prost(uint64, tag = "9")]
     pub newest_root: u64,
+    /// Missing if it cannot report them.
+    #[prost(message, optional, tag = "10")]
+    pub trusted_roots: Option<TrustedRoots>,
     /// The latest checkpoints of the audit logs of its members.
     #[prost(message, repeated, tag = "20")]
     pub audit_checkpoints: Vec<AuditCheckpoint>,
@@ -70,6 +73,26 @@ impl Child {
     /// Seconds without a report after which a child that holds no CA certificate is forgotten, even
     /// if its entry still exists: another one has replaced it.
     pub const REMOVED_AFTER: i64 = 30 * 24 * 60 * 60;
+}
+
+/// The roots of this cluster's trust bundle that a downstream cluster, or a cluster below it, may trust.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct TrustedRoots {
+    /// Their authority IDs.
+    #[prost(string, repeated, tag = "1")]
+    pub ids: Vec<String>,
+}
+
+impl TrustedRoots {
+    const COUNT_MAX: usize = 256;
+    /// A subject key ID of 32 bytes, in hex.
+    const ID_BYTES_MAX: usize = 64;
+
+    /// Whether they can be recorded.
+    pub fn is_within_limits(&self) -> bool {
+        let is_id = |id: &String| id.len() <= Self::ID_BYTES_MAX;
+        self.ids.len() <= Self::COUNT_MAX && self.ids.iter().all(is_id)
+    }
 }
 
 /// Limits on authorities in the trust bundle that are not this cluster's. Those of the upstream's

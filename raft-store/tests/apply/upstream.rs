@@ -4,7 +4,7 @@
 mod changes;
 
 use chancery_raft_store::command::{
-    AppendBundle, AuthorityName, BeginKey, RecordAuthority, SyncUpstream,
+    AppendBundle, AuthorityName, BeginKey, RecordAuthority, SetParentServers, SyncUpstream,
 };
 use chancery_raft_store::model::{
     Authority, AuthorityKind, AuthorityStatus, BundleAuthority, BundleBounds,
@@ -148,7 +148,7 @@ fn sync_upstream_keeping_others_retains_the_old_root() {
             authorities: vec![root],
             sequence: 1,
             keep_missing: true,
-            key_changes: None,
+            ..SyncUpstream::default()
         })
     };
     world.ok(of_ca(root("r1")));
@@ -254,6 +254,51 @@ fn sync_upstream_tainted_root_keeps_authority_active() {
     assert!(!own(&world, AuthorityKind::X509, "x509-2").upstream_tainted);
     world.ok(sync(3, &[root("r2")]));
     assert_eq!(bundle(&world), ["r2"]);
+}
+
+#[test]
+fn sync_upstream_dropping_a_root_in_use_stops_its_authority() {
+    let dropping = |sequence, authorities: &[BundleAuthority]| {
+        Command::SyncUpstream(SyncUpstream {
+            authorities: authorities.to_vec(),
+            sequence,
+            drops_roots_in_use: true,
+            ..SyncUpstream::default()
+        })
+    };
+    let status = |world: &World| own(world, AuthorityKind::X509, "x509-1").status();
+    let mut world = World::new();
+    world.ok(dropping(2, &[root("r1")]));
+    activate(&mut world, AuthorityKind::X509, 1, "r1");
+    world.ok(dropping(3, &[tainted(root("r1")), root("r2")]));
+    assert_eq!(status(&world), AuthorityStatus::Active, "only tainted");
+    world.ok(dropping(1, &[root("r2")]));
+    assert_eq!(bundle(&world), ["r1!", "r2"], "an older bundle");
+    assert_eq!(status(&world), AuthorityStatus::Active);
+
+    world.ok(dropping(4, &[root("r2")]));
+    assert_eq!(bundle(&world), ["r2"]);
+    assert_eq!(status(&world), AuthorityStatus::Old);
+    assert!(own(&world, AuthorityKind::X509, "x509-1").tainted);
+    activate(&mut world, AuthorityKind::X509, 2, "r2");
+    assert_eq!(dropping(4, &[]).feature_level(), Some(25));
+    assert_eq!(sync(4, &[]).feature_level(), None);
+}
+
+#[test]
+fn set_parent_servers_replaces_the_list_within_its_limits() {
+    let set = |address: &str, count| {
+        Command::SetParentServers(SetParentServers {
+            addresses: vec![address.to_owned(); count],
+        })
+    };
+    let mut world = World::new();
+    world.ok(set("old:8081", 2));
+    world.ok(set("new:8081", 1));
+    for wrong in [set("", 1), set(&"a".repeat(261), 1), set("a:1", 65)] {
+        assert_eq!(world.refused(wrong), Refusal::Malformed);
+    }
+    assert_eq!(world.cluster().parent_servers, ["new:8081"]);
 }
 
 #[test]

@@ -490,15 +490,22 @@ fn upstream_command() -> impl Strategy<Value = Command> {
             ..BundleAuthority::default()
         },
     );
-    let told = (prop::collection::vec(told, 0..4), 0u64..4, any::<bool>());
-    told.prop_map(|(authorities, sequence, keep_missing)| {
-        Command::SyncUpstream(SyncUpstream {
-            authorities,
-            sequence,
-            keep_missing,
-            key_changes: None,
-        })
-    })
+    let told = (
+        prop::collection::vec(told, 0..4),
+        0u64..4,
+        any::<[bool; 2]>(),
+    );
+    told.prop_map(
+        |(authorities, sequence, [keep_missing, drops_roots_in_use])| {
+            Command::SyncUpstream(SyncUpstream {
+                authorities,
+                sequence,
+                keep_missing,
+                key_changes: None,
+                drops_roots_in_use,
+            })
+        },
+    )
 }
 
 /// Paths, entries and clusters are those of [`downstream_ca`] and of published keys.

@@ -74,6 +74,7 @@ mod postgres;
 mod recovery;
 mod regions;
 mod released;
+mod revoked_roots;
 mod rolling_restart;
 mod runbooks;
 mod samples;

@@ -365,8 +365,8 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "`chancery rotate -compromised` has begun but not finished, so keys that may be stolen are still trusted."
-          description: "Unless the rotation is still running, continue it with the command in the cause."
+          summary: "`chancery rotate -compromised` has begun, and keys that may be stolen are still trusted here or in a downstream cluster."
+          description: "Unless the rotation is still running, continue it with the command in the cause. Reconnect the downstream clusters that the cause names."
           runbook_url: docs/runbooks/a-stolen-ca-key.md#if-it-does-not-finish
       - alert: ChanceryFileKeysTrusted
         expr: max by (job) (chancery_condition{name="file_keys_trusted"}) == 1

@@ -54,8 +54,8 @@ kinds! {
         remedy: "Check the named server's access to the HSM. The leader creates shared keys; if it cannot, run `chancery cluster transfer-leader`.",
         runbook: "runbooks/hsm.md#if-a-rotation-fails-or-stalls";
     AUTHORITY_COMPROMISED: "authority_compromised", Critical,
-        meaning: "`chancery rotate -compromised` has begun but not finished, so keys that may be stolen are still trusted.",
-        remedy: "Unless the rotation is still running, continue it with the command in the cause.",
+        meaning: "`chancery rotate -compromised` has begun, and keys that may be stolen are still trusted here or in a downstream cluster.",
+        remedy: "Unless the rotation is still running, continue it with the command in the cause. Reconnect the downstream clusters that the cause names.",
         runbook: "runbooks/a-stolen-ca-key.md#if-it-does-not-finish";
     FILE_KEYS_TRUSTED: "file_keys_trusted", Warning,
         meaning: "The server uses an HSM, but authorities whose keys were in files are still trusted. Anyone with a copy of those files and their passphrase can sign.",

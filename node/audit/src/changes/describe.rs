@@ -421,6 +421,9 @@ fn authority(authority: Authority) -> Named {
     if authority.compromised {
         value["compromised"] = true.into();
     }
+    if authority.downstream_waived {
+        value["downstream_waived"] = true.into();
+    }
     (authority.id, value)
 }
 

@@ -39,7 +39,7 @@ use tokio::sync::{Notify, broadcast};
 
 use chancery_cluster::state_handle::StateHandle;
 
-pub use conditions::{report_conditions, rotation_id};
+pub use conditions::{report_conditions, rotation_id, trusting_revoked_root};
 pub use driver::{AuthoritySettings, Driver};
 pub use foreign_roots::{copy_foreign_roots, keep_foreign_roots};
 pub use former_members::revoke_of_former_members;

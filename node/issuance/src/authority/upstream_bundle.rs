@@ -139,7 +139,7 @@ impl BundleFollower<'_> {
                 *last = keys_in_use;
                 differs
             });
-            // A root that the upstream has revoked stays only while an active authority needs it.
+            // Without `drops_roots_in_use`, a revoked root stays for as long as an active authority needs it.
             let before = std::mem::replace(&mut in_use, roots_in_use(&self.state.local()));
             if !before.is_subset(&in_use) {
                 record_at = Instant::now();
@@ -287,8 +287,12 @@ fn keys_in_use_of(directory: &Directory, done_with: Option<&BTreeSet<String>>) -
     let retired = done_with.into_iter().flatten().take(Child::KEYS_MAX);
     let roots = directory.federation().authorities_of(AuthorityKind::X509);
     let roots = roots.iter().filter(|root| root.upstream);
+    let root_ids: Vec<_> = roots.map(|root| root.id.clone()).collect();
+    let mut trusted = directory.roots_trusted_downstream(directory.settled_time().unix_seconds());
+    trusted.extend(root_ids.iter().cloned());
     KeysInUse {
-        root_ids: roots.map(|root| root.id.clone()).collect(),
+        root_ids,
+        trusted_root_ids: trusted.into_iter().collect(),
         jwt_key_ids: ids.into_iter().collect(),
         x509_key_ids: cas.unwrap_or_default(),
         retired_x509_key_ids: retired.cloned().collect(),

@@ -19,6 +19,7 @@ pub(super) fn sync_command(
         sequence: bundle.sequence,
         keep_missing: upstream.is_ca(),
         key_changes: None,
+        drops_roots_in_use: !upstream.is_ca() && directory.cluster().is_upgraded(),
     };
     if !command.keep_missing {
         return Some(command);

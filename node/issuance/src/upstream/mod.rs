@@ -145,6 +145,8 @@ pub struct KeysInUse {
     pub retired_x509_key_ids: Vec<String>,
     /// Subject key ids of the upstream's roots that this cluster has recorded.
     pub root_ids: Vec<String>,
+    /// Those, and the roots that clusters below this one may still trust.
+    pub trusted_root_ids: Vec<String>,
 }
 
 /// Why a call to an upstream failed.

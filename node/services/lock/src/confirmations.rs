@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::lock::v1 as api;
 use chancery_department::sight::Sight;
-use chancery_department::{health, locks, restored};
+use chancery_department::{health, locks};
 use chancery_inspect::HolderNames;
 use chancery_inspect::host_names::host_name;
 use chancery_raft_store::Directory;
@@ -96,7 +96,7 @@ fn clusters_without_locks(directory: &Directory, sight: &Sight, now: i64) -> Vec
         directory.downstream_entry(&child.path).is_some()
             && sight.has_department(department.map_or("", |d| &d.name))
             && reports.unwrap_or_default().first().map(|r| r.locks_digest) != Some(digest)
-            && !restored::is_replaced(directory, child)
+            && !directory.is_replaced(child)
     };
     let names = HolderNames::new(directory);
     let missing = directory.children().filter(is_missing);

@@ -45,7 +45,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    pub(crate) async fn distrust(&mut self) {
+    pub(crate) async fn distrust(&mut self) -> Result<(), Status> {
         let manual = self.service.manual(self.actor, self.request.force);
         let (tainted, untainted): (Vec<_>, Vec<_>) = self
             .replaced(&[Old])
@@ -53,7 +53,7 @@ impl Pass<'_> {
             .filter(|a| !a.has_upstream_root())
             .partition(|a| a.tainted);
         if !untainted.is_empty() && self.stops_for_absent_hosts().await {
-            return;
+            return Ok(());
         }
         for authority in untainted {
             match manual.taint(&authority).await {
@@ -88,9 +88,13 @@ impl Pass<'_> {
         if self.stage == Stage::Done {
             self.wait_for_parent_to_drop().await;
         }
+        if self.stage == Stage::Done && self.request.compromised {
+            self.wait_for_downstream_to_drop().await?;
+        }
         if self.stage == Stage::Done && self.kind == AuthorityKind::X509 {
             self.name_absent_hosts().await;
         }
+        Ok(())
     }
 
     /// Those that can be revoked now. Reports the holders of the others.

@@ -6,6 +6,7 @@
 //! | `successors` | prepares, publishes and activates their successors |
 //! | `distrust` | marks them as compromised, taints and revokes them |
 //! | `published` | taints and revokes the token keys of a stolen downstream server |
+//! | `downstream` | waits until downstream clusters have dropped a stolen root |
 //! | `estate` | waits for the parent of an isolated department |
 //! | `platforms` | the time that CI jobs need to receive a new root |
 //! | `date_jump` | warns, or stops, if the date may be wrong |
@@ -19,6 +20,7 @@
 mod absent_hosts;
 mod date_jump;
 mod distrust;
+mod downstream;
 mod effect;
 mod estate;
 mod owner;
@@ -158,7 +160,7 @@ impl Pass<'_> {
         // A taint before the activation would make agents renew twice.
         if (self.request.compromised || self.request.revoke) && self.stage != Stage::Publishing {
             self.service.state.ensure_latest().await?;
-            self.distrust().await;
+            self.distrust().await?;
         }
         Ok(())
     }

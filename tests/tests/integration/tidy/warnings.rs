@@ -9,7 +9,7 @@ use super::{ends_with, files};
 
 /// Logged once for each start, stop or command of an administrator.
 const ONCE: &str = "
-    agent/src/attest/used.rs agent/src/cli/run.rs agent/src/lock.rs agent/src/svid_store/written.rs
+    lib/client/src/used.rs agent/src/cli/run.rs agent/src/lock.rs agent/src/svid_store/written.rs
     agent/src/workload/mod.rs agent/src/workload/socket.rs lib/client/src/attest/files.rs
     lib/client/src/attest/tpm_devid/device.rs lib/client/src/attest/x509pop.rs lib/base/src/process.rs
     lib/base/src/service_manager.rs lib/client/src/state.rs hsm/src/pkcs11/mod.rs node/cluster/src/disk/reserve.rs

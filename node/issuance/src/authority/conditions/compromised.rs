@@ -3,7 +3,11 @@
 use std::collections::BTreeSet;
 
 use chancery_raft_store::Directory;
+use chancery_raft_store::directory::Trusting;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Cluster};
+
+/// Most downstream clusters that the cause names.
+const NAMED_MAX: usize = 10;
 
 /// The ID for `rotate -resume` that selects the authorities up to this insertion sequence. The digits at
 /// the end detect a mistyped sequence, which would leave stolen keys out.
@@ -13,10 +17,17 @@ pub fn rotation_id(cluster: &Cluster, sequence: u64) -> String {
 
 /// The cause of `authority_compromised`, if it applies at `now` (Unix seconds).
 pub(super) fn cause(directory: &Directory, now: i64) -> Option<String> {
+    let mut downstream = BTreeSet::new();
     let trusted: Vec<_> = AuthorityKind::ALL
         .into_iter()
         .flat_map(|kind| directory.authorities_of(kind))
-        .filter(|a| a.compromised && is_trusted(directory, a, now))
+        .filter(|a| a.compromised)
+        .filter(|a| {
+            let trusting = trusting_revoked_root(directory, a, now);
+            let paths = trusting.paths();
+            downstream.extend(paths.iter().map(|path| directory.spiffe_id(path)));
+            is_trusted(directory, a, now) || !paths.is_empty()
+        })
         .collect();
     let newest = trusted.iter().map(|a| a.sequence).max()?;
     let servers = stolen_servers(directory);
@@ -26,12 +37,21 @@ pub(super) fn cause(directory: &Directory, now: i64) -> Option<String> {
         false => before_successors(directory, newest),
     };
     let kinds: BTreeSet<_> = trusted.iter().map(|a| a.kind()).collect();
-    let state = match trusted
+    let state = if trusted
         .iter()
         .any(|a| a.status() == AuthorityStatus::Active)
     {
-        true => "still signs",
-        false => "is still trusted",
+        "still signs".to_owned()
+    } else if trusted.iter().any(|a| is_trusted(directory, a, now)) {
+        "is still trusted".to_owned()
+    } else {
+        let others = downstream.len().saturating_sub(NAMED_MAX);
+        let more = (others > 0).then(|| format!("{others} more"));
+        let names = Vec::from_iter(downstream.into_iter().take(NAMED_MAX).chain(more));
+        format!(
+            "is revoked, but these downstream clusters may still trust it: {}",
+            names.join(", ")
+        )
     };
     Some(format!(
         "a compromised authority {state}; continue with `chancery rotate -compromised{} -kind {} -resume {}`",
@@ -39,6 +59,17 @@ pub(super) fn cause(directory: &Directory, now: i64) -> Option<String> {
         Vec::from_iter(kinds.into_iter().map(AuthorityKind::as_str)).join(" -kind "),
         rotation_id(directory.cluster(), last)
     ))
+}
+
+/// The downstream servers that may trust `authority` at `now` (Unix seconds), if it is a revoked root of this cluster.
+pub fn trusting_revoked_root(directory: &Directory, authority: &Authority, now: i64) -> Trusting {
+    let is_revoked_root = authority.kind() == AuthorityKind::X509
+        && authority.status() == AuthorityStatus::Revoked
+        && !authority.has_upstream_root();
+    match is_revoked_root && now < authority.expires_at {
+        true => directory.downstream_trusting(authority, now),
+        false => Trusting::default(),
+    }
 }
 
 /// The SPIFFE IDs of the downstream servers whose published keys are tainted, as `rotate -downstream` leaves them.

@@ -16,7 +16,7 @@ use chancery_conditions::catalogue::authorities::{
     AUTHORITIES_EXPIRED, AUTHORITY_COMPROMISED, FILE_KEYS_TRUSTED, PARTNERS_LEARN_LATE,
 };
 
-pub use self::compromised::rotation_id;
+pub use self::compromised::{rotation_id, trusting_revoked_root};
 use self::partners::Partners;
 use super::Issuer;
 

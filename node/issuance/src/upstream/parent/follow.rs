@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::audit::v1::Checkpoint;
 use chancery_api::chancery::nested::v1::nested_client::NestedClient;
-use chancery_api::chancery::nested::v1::{AttachRequest, AttachResponse};
+use chancery_api::chancery::nested::v1::{AttachRequest, AttachResponse, TrustedRoots};
 use chancery_api::spire::api::types;
 use chancery_base::backoff::Backoff;
 use chancery_base::environment;
@@ -213,6 +213,9 @@ impl Follower<'_> {
             x509_key_ids: keys_in_use.x509_key_ids,
             retired_x509_key_ids: keys_in_use.retired_x509_key_ids,
             root_ids: keys_in_use.root_ids,
+            trusted_roots: Some(TrustedRoots {
+                ids: keys_in_use.trusted_root_ids,
+            }),
             held_bundles: None,
         }
     }

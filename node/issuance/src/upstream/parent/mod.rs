@@ -45,6 +45,12 @@ pub struct LocalCluster {
     pub bundle_sequence: u64,
     /// Sequence number of the parent's bundle when it was last recorded; 0 if it never was.
     pub upstream_sequence: u64,
+    /// The parent's roots as this cluster has recorded them (DER).
+    pub parent_roots: Vec<Vec<u8>>,
+    /// The parent's servers as this cluster has recorded them.
+    pub parent_servers: Vec<String>,
+    /// This node has restored or recovered the cluster, so the state may be older than its configuration.
+    pub is_restored_here: bool,
     /// The latest checkpoints of the audit logs of its members.
     pub audit_checkpoints: Vec<chancery_api::chancery::audit::v1::Checkpoint>,
 }
@@ -118,6 +124,16 @@ impl Parent {
     /// Why they do not.
     pub async fn servers(&self) -> Result<&Servers, UpstreamError> {
         self.identity.servers().await
+    }
+
+    /// The parent's servers as it has last named them to this node. Empty unless the node is enrolled.
+    pub fn members(&self) -> Vec<String> {
+        self.identity.members()
+    }
+
+    /// The parent's roots as this cluster has recorded them (DER).
+    pub fn recorded_roots(&self) -> Vec<Vec<u8>> {
+        (self.local_cluster)().parent_roots
     }
 
     /// Name of this cluster in the parent's lists; may be empty.

@@ -59,7 +59,7 @@ fn parent_at(address: &str, dir: &Path, proxy: Proxy) -> Parent {
         cluster_id: "c1".into(),
         bundle_sequence: 1,
         upstream_sequence: 0,
-        audit_checkpoints: Vec::new(),
+        ..LocalCluster::default()
     });
     let domain = TrustDomain::parse("example.org").unwrap();
     let version = "0.8.0".into();

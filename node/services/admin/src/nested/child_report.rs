@@ -6,7 +6,7 @@ use chancery_common_services::cluster_id::check_cluster_id;
 use chancery_department::roots::newest_root;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::NoteChild;
-use chancery_raft_store::model::{BundleAuthority, Child};
+use chancery_raft_store::model::{BundleAuthority, Child, TrustedRoots};
 use tonic::Status;
 
 /// Seconds after which an unchanged report is recorded again, to update when the cluster was last
@@ -68,6 +68,10 @@ impl ChildReport {
                 cluster_id: request.cluster_id,
                 name: request.name,
                 version: request.version,
+                trusted_roots: request
+                    .trusted_roots
+                    .map(|roots| TrustedRoots { ids: roots.ids })
+                    .filter(TrustedRoots::is_within_limits),
                 ..Child::default()
             },
             jwt_key_ids: request.jwt_key_ids,
@@ -94,8 +98,8 @@ impl ChildReport {
         &self.child.cluster_id
     }
 
-    pub(super) fn root_ids(&self) -> &[String] {
-        &self.root_ids
+    pub(super) fn has_same_roots(&self, other: &Self) -> bool {
+        self.root_ids == other.root_ids && self.child.trusted_roots == other.child.trusted_roots
     }
 
     /// Whether the report differs from the recorded state, or the last contact is too long ago.
@@ -167,6 +171,11 @@ impl ChildReport {
             entry_id: entry.map(|entry| entry.id.to_string()).unwrap_or_default(),
             node_id,
             newest_root: newest_root(directory, &self.root_ids),
+            trusted_roots: self
+                .child
+                .trusted_roots
+                .clone()
+                .filter(|_| directory.cluster().is_upgraded()),
             ..self.child.clone()
         }
     }

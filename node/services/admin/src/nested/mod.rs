@@ -185,8 +185,9 @@ impl Attachment {
                 outcome = finished(&mut self.write) => self.recorded(outcome),
                 request = next_request(&mut self.requests, self.read_from) => match request {
                     Ok(Some(request)) => {
-                        self.has_other_roots |= request.root_ids != self.report.root_ids();
-                        self.report = self.report.next(request)?;
+                        let next = self.report.next(request)?;
+                        self.has_other_roots |= !next.has_same_roots(&self.report);
+                        self.report = next;
                         self.read_from = Instant::now() + READ_INTERVAL;
                     }
                     Ok(None) | Err(_) => return Ok(None),

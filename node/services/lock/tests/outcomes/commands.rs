@@ -61,6 +61,8 @@ pub(crate) fn meaning(command: &Command) -> Meaning {
         | C::DeleteRelationships(_)
         | C::SetDepartmentBundle(_)
         | C::SyncUpstream(_)
+        | C::SetParentServers(_)
+        | C::WaiveDownstream(_)
         | C::SyncEstate(_)
         | C::NoteChild(_)
         | C::NoteDownstreamMember(_)

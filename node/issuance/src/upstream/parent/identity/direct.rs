@@ -7,6 +7,7 @@
 mod enrolled;
 mod keys;
 mod returns;
+mod roots;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -26,10 +27,11 @@ use chancery_client::credentials::{self, Svid};
 use chancery_client::servers::{self, Servers};
 use chancery_client::state::{Kept, Keys, State, Store};
 use chancery_client::tls::{ClientIdentity, is_stranger};
+use chancery_client::used::Used;
 use chancery_client::wire;
 use chancery_conditions::catalogue::authorities::PARENT_IDENTITY_NOT_STORED;
 use chancery_identity::bundle::X509Authority;
-use chancery_identity::x509_svid::{Purpose, VerifyError, read_validity, verify_chain};
+use chancery_identity::x509_svid::{Purpose, VerifyError, verify_chain};
 use rustls_pki_types::CertificateDer;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -43,7 +45,6 @@ use super::{Keeper, entry, tls};
 use crate::upstream::{Proof, UpstreamError};
 
 use chancery_base::secrets;
-use chancery_transport::roots_file::read_roots;
 
 /// How often expiry is checked. Wall time may jump, so there is no longer sleep.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,6 +59,7 @@ pub(super) struct Direct {
     trust_bundle: PathBuf,
     proof: Proof,
     store: Store,
+    used: Used,
     local_cluster: ReadLocalCluster,
     /// The upstream servers, called as an agent.
     servers: Arc<Servers>,
@@ -75,6 +77,8 @@ pub(super) struct Direct {
     /// Roots in the servers' last trust bundle (DER); without them the configured bundle is
     /// trusted.
     roots: Option<Vec<Vec<u8>>>,
+    /// The roots of a new configured bundle, which the next attestation trusts instead.
+    roots_to_try: Option<Vec<Vec<u8>>>,
     /// Ids of tainted authorities of the upstream.
     tainted: BTreeSet<String>,
     /// SVID of the downstream entry.
@@ -82,8 +86,6 @@ pub(super) struct Direct {
     /// Key identifiers of the issuers of the entry's last SVID, which is used until there is another.
     svid_issuers: Vec<String>,
     held: watch::Sender<Held>,
-    /// Addresses of the parent's members; empty until it has sent them.
-    members: watch::Sender<Vec<String>>,
     /// The servers refused something: they may not know this agent any more.
     is_doubted: bool,
     doubted_at: Option<Instant>,
@@ -112,6 +114,7 @@ impl Direct {
             trust_bundle,
             proof,
             store,
+            used: Used::load(dir),
             local_cluster,
             agent: None,
             expired: None,
@@ -120,11 +123,11 @@ impl Direct {
             keeps_key: false,
             token_number: 0,
             roots: None,
+            roots_to_try: None,
             tainted: BTreeSet::new(),
             svid: None,
             svid_issuers: Vec::new(),
             held: watch::Sender::new(None),
-            members: watch::Sender::default(),
             is_doubted: false,
             doubted_at: None,
             bundle_sequence: 0,
@@ -134,11 +137,16 @@ impl Direct {
 
     /// Keeps the SVIDs current, and reports their authorities. Never returns.
     pub(super) async fn keep(self) {
+        let members = match self.proof {
+            Proof::Enrolment(_) => self.keeper.members.clone(),
+            // The operator has chosen the addresses.
+            _ => watch::Sender::default(),
+        };
         let reports = held::report(
             Arc::clone(&self.servers),
             self.store.clone(),
             self.held.subscribe(),
-            self.members.clone(),
+            members,
         );
         let comparison =
             enrolled::compare_department(self.proof.clone(), Arc::clone(&self.local_cluster));
@@ -194,15 +202,23 @@ impl Direct {
 
     /// An enrolment names the parent's servers of its day, which are all replaced in time.
     fn follow_members(&mut self) {
-        let (Some(agent), Proof::Enrolment(_)) = (&mut self.agent, &self.proof) else {
+        if !matches!(self.proof, Proof::Enrolment(_)) {
             return;
-        };
-        let members = self.members.borrow().clone();
-        if !members.is_empty() && members != agent.members {
-            (agent.members, self.is_unsaved) = (members, true);
         }
-        if !agent.members.is_empty() {
-            self.servers.set_members(agent.members.clone());
+        let mut members = self.keeper.members.borrow().clone();
+        if members.is_empty() {
+            // It is unknown which of the two lists is newer.
+            let stored = self
+                .last_state()
+                .into_iter()
+                .flat_map(|last| last.members.clone());
+            let known = stored.chain((self.local_cluster)().parent_servers);
+            members.extend(BTreeSet::from_iter(known));
+        } else if let Some(agent) = self.agent.as_mut().filter(|agent| agent.members != members) {
+            (agent.members, self.is_unsaved) = (members.clone(), true);
+        }
+        if !members.is_empty() {
+            self.servers.set_members(members);
         }
     }
 
@@ -220,6 +236,7 @@ impl Direct {
 
     async fn check(&mut self) -> Result<(), UpstreamError> {
         self.follow_members();
+        self.follow_recorded_roots()?;
         if self.is_unsaved {
             self.save();
         }
@@ -264,9 +281,10 @@ impl Direct {
         let known = self.agent.as_ref().map(|agent| agent.roots.clone());
         let known = known.unwrap_or_default();
         let mut bundle = self.public_bundle(known.clone()).await?;
-        if bundle.as_ref().is_err_and(is_stranger) {
-            let newer = not_older(self.configured_roots()?, &known);
-            bundle = self.public_bundle(newer).await?;
+        if bundle.as_ref().is_err_and(is_stranger)
+            && let Some(new) = self.new_configured_roots()?
+        {
+            bundle = self.public_bundle(new).await?;
         }
         self.adopt_bundle(&bundle.map_err(|status| trouble(&status))?)?;
         let Some(agent) = &self.agent else {
@@ -425,9 +443,9 @@ impl Direct {
     /// The servers, called without a client certificate.
     fn begin_attestation(&self) -> Result<Servers, UpstreamError> {
         self.pause_reports();
-        let roots = match &self.roots {
+        let roots = match self.roots_to_try.as_ref().or(self.roots.as_ref()) {
             Some(roots) => roots.clone(),
-            None => self.configured_roots()?,
+            None => self.read_configured()?.roots,
         };
         self.servers
             .as_nobody(Some(self.keeper.trust(roots)))
@@ -438,40 +456,22 @@ impl Direct {
         &mut self,
         attested: Result<attest::Attested, AttestError>,
     ) -> Result<State, UpstreamError> {
-        let attested = attested.map_err(|error| {
-            if error.is_stranger() {
-                // The roots may have been replaced while this node was offline. Attempts alternate between
-                // the configured bundle and the stored one.
-                self.roots = match self.roots {
-                    Some(_) => None,
-                    None => self.last_state().map(|state| state.roots.clone()),
-                };
-            }
-            not_attested(&error, &self.proof)
-        })?;
+        if attested.as_ref().is_err_and(AttestError::is_stranger) {
+            // Attempts alternate between the known roots and a new configured bundle.
+            self.roots_to_try = match self.roots_to_try {
+                Some(_) => None,
+                None => self.new_configured_roots()?,
+            };
+        }
+        let attested = attested.map_err(|error| not_attested(&error, &self.proof))?;
+        let roots = attested.bundle.roots();
+        self.note_configured(&roots);
         Ok(State {
             svid: attested.svid,
-            roots: attested.bundle.roots(),
+            roots,
             reattestable: attested.reattestable,
             members: Vec::new(),
         })
-    }
-
-    fn configured_roots(&self) -> Result<Vec<Vec<u8>>, UpstreamError> {
-        let path = &self.trust_bundle;
-        if matches!(self.proof, Proof::Enrolment(_)) {
-            return Enrolment::read(path)
-                .and_then(|file| file.roots())
-                .map_err(unusable);
-        }
-        let wrong = |why: String| {
-            UpstreamError::Unusable(format!(
-                "the parent's trust bundle {}: {why}; `chancery bundle show` there prints it",
-                path.display()
-            ))
-        };
-        let roots = read_roots(path).map_err(|e| wrong(e.to_string()))?;
-        Ok(roots.iter().map(|root| root.der().to_vec()).collect())
     }
 
     fn become_agent(&mut self, state: State) -> Result<(), UpstreamError> {
@@ -483,7 +483,7 @@ impl Direct {
         if before.is_some_and(|id| *id != state.svid.id) {
             self.svid = None;
         }
-        self.roots = Some(state.roots.clone());
+        (self.roots, self.roots_to_try) = (Some(state.roots.clone()), None);
         (self.expired, self.is_reported) = (None, state.reattestable);
         self.agent = Some(state);
         Ok(())
@@ -491,7 +491,9 @@ impl Direct {
 
     /// A failure, such as a full disk, matters only at the next start. It is repeated.
     fn save(&mut self) {
-        let Some(agent) = &self.agent else { return };
+        let Some(agent) = self.last_state() else {
+            return;
+        };
         let saved = self.store.save(agent);
         if let Err(error) = &saved {
             tracing::error!(%error, "cannot store this node's identity at the parent; keeping the stored key");
@@ -515,27 +517,8 @@ impl Direct {
             bundle.map_err(|why| UpstreamError::Refused(format!("the parent's bundle: {why}")))?;
         let tainted = bundle.x509_authorities.iter().filter(|a| a.is_tainted());
         self.tainted = tainted.map(X509Authority::authority_id).collect();
+        self.note_configured(&bundle.roots());
         self.adopt_roots(bundle.roots())
-    }
-
-    fn adopt_roots(&mut self, roots: Vec<Vec<u8>>) -> Result<(), UpstreamError> {
-        let Some(agent) = &mut self.agent else {
-            return Ok(());
-        };
-        if agent.roots != roots {
-            agent.roots.clone_from(&roots);
-            let trust = self.keeper.trust(roots.clone());
-            let known = (&self.servers, Some(&agent.svid));
-            for (servers, svid) in [known, (&self.keeper.servers, self.svid.as_ref())] {
-                if let Some(svid) = svid {
-                    let judged = servers.trust(trust.clone(), &identity(svid));
-                    judged.map_err(tls)?;
-                }
-            }
-            self.roots = Some(roots);
-            self.save();
-        }
-        Ok(())
     }
 
     async fn sign(&mut self) -> Result<(), UpstreamError> {
@@ -551,15 +534,6 @@ impl Direct {
         self.svid = Some(svid);
         Ok(())
     }
-}
-
-/// The `configured` roots that are not older than every `known` one. A file that was never updated
-/// has older roots, which the parent may have revoked because their key was stolen.
-fn not_older(mut configured: Vec<Vec<u8>>, known: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    let not_before = |der: &Vec<u8>| read_validity(der).ok().map(|(not_before, _)| not_before);
-    let oldest = known.iter().filter_map(not_before).min();
-    configured.retain(|root| not_before(root) >= oldest);
-    configured
 }
 
 fn identity(svid: &Svid) -> ClientIdentity {
@@ -617,23 +591,4 @@ fn not_attested(error: &AttestError, proof: &Proof) -> UpstreamError {
 
 fn unusable(error: impl ToString) -> UpstreamError {
     UpstreamError::Unusable(error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn root(year: i32) -> Vec<u8> {
-        let mut params = rcgen::CertificateParams::default();
-        params.not_before = rcgen::date_time_ymd(year, 1, 1);
-        let root = params.self_signed(&rcgen::KeyPair::generate().unwrap());
-        root.unwrap().der().to_vec()
-    }
-
-    #[test]
-    fn not_older_root_from_before_the_known_ones_is_dropped() {
-        let (revoked, known, new) = (root(2020), root(2021), root(2022));
-        let configured = vec![revoked, new.clone()];
-        assert_eq!(not_older(configured, &[known]), [new]);
-    }
 }

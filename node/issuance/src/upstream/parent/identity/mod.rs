@@ -60,6 +60,7 @@ pub(super) struct Identity {
     status: watch::Receiver<IdentityStatus>,
     doubts: Arc<Notify>,
     is_disconnected: Arc<AtomicBool>,
+    members: watch::Receiver<Vec<String>>,
     /// Origin of the SVID, for error messages.
     source: &'static str,
     /// The task ends when this is dropped.
@@ -85,10 +86,12 @@ impl Identity {
             status,
             doubts: Arc::new(Notify::new()),
             is_disconnected: Arc::default(),
+            members: watch::Sender::default(),
         };
         let servers = Arc::clone(&keeper.servers);
         let doubts = Arc::clone(&keeper.doubts);
         let is_disconnected = Arc::clone(&keeper.is_disconnected);
+        let members = keeper.members.subscribe();
         let mut task = JoinSet::new();
         let source = match identity {
             ParentIdentity::Agent(socket) => {
@@ -109,6 +112,7 @@ impl Identity {
             status: seen,
             doubts,
             is_disconnected,
+            members,
             source,
             _keeper: task,
         })
@@ -130,6 +134,11 @@ impl Identity {
                 return Err(UpstreamError::Unusable(why.into()));
             }
         }
+    }
+
+    /// See [`super::Parent::members`].
+    pub(super) fn members(&self) -> Vec<String> {
+        self.members.borrow().clone()
     }
 
     /// Reports a failed connection. The cause may be that one side no longer trusts the other's root.
@@ -169,6 +178,8 @@ struct Keeper {
     doubts: Arc<Notify>,
     /// A connection or a check has failed.
     is_disconnected: Arc<AtomicBool>,
+    /// Addresses of the parent's members; empty until it has sent them to an enrolled node.
+    members: watch::Sender<Vec<String>>,
 }
 
 impl Keeper {

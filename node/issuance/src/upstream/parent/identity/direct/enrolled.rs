@@ -43,6 +43,8 @@ impl Direct {
         while !(self.local_cluster)().has_caught_up {
             tokio::time::sleep(CATCH_UP_INTERVAL).await;
         }
+        self.follow_members();
+        self.follow_recorded_roots()?;
         let enrolment = Enrolment::read(&path).map_err(unusable)?;
         let local = (self.local_cluster)();
         let me = local.node_id;

@@ -85,10 +85,6 @@ impl Direct {
         let Some(roots) = missed_roots::fetch(&self.servers, known, &last.svid).await else {
             return Ok(());
         };
-        if let Some(expired) = &mut self.expired {
-            expired.roots.clone_from(&roots);
-            self.roots = Some(roots.clone());
-        }
         self.adopt_roots(roots)
     }
 

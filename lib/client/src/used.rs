@@ -1,5 +1,5 @@
-//! Remembers the last trust bundle and join token that the agent used, so that new ones take
-//! precedence over stored state.
+//! Remembers the last trust bundle and join token that an agent or a downstream server has used. New
+//! ones take precedence over stored state, and used ones never count again.
 //!
 //! Only SHA-256 digests are stored, in a file beside the state. Older versions stored none; then a
 //! configured file is new if it is newer than the state.
@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use crate::credentials::KeyAndCsr;
+use crate::state;
 use aws_lc_rs::digest::{SHA256, digest};
-use chancery_client::credentials::KeyAndCsr;
-use chancery_client::state;
 use serde::{Deserialize, Serialize};
 
 const NAME: &str = "agent.used.json";
@@ -23,10 +23,13 @@ const NAME: &str = "agent.used.json";
 struct Digests {
     trust_bundle: Option<String>,
     join_token: Option<String>,
+    /// The parent's roots, as the cluster of a downstream server had recorded them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recorded_bundle: Option<String>,
 }
 
 /// The credentials that an agent has used.
-pub(crate) struct Used {
+pub struct Used {
     path: PathBuf,
     digests: Mutex<Digests>,
     /// Modification time of the state at the start of this process.
@@ -36,7 +39,8 @@ pub(crate) struct Used {
 }
 
 impl Used {
-    pub(crate) fn load(data_dir: &Path) -> Self {
+    /// Reads the digests in the folder of the state.
+    pub fn load(data_dir: &Path) -> Self {
         let path = data_dir.join(NAME);
         let digests = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(io::Error::from),
@@ -56,7 +60,7 @@ impl Used {
     }
 
     /// Whether these roots (DER) differ from the last ones used. `file` is where they come from.
-    pub(super) fn is_new_bundle(&self, roots: &[Vec<u8>], file: Option<&Path>) -> bool {
+    pub fn is_new_bundle(&self, roots: &[Vec<u8>], file: Option<&Path>) -> bool {
         let used = self.digests().trust_bundle.clone();
         match used {
             Some(used) => used != of_bundle(roots),
@@ -64,8 +68,25 @@ impl Used {
         }
     }
 
+    /// Whether any configured bundle is known to be used.
+    pub fn has_bundle(&self) -> bool {
+        self.digests().trust_bundle.is_some()
+    }
+
+    /// Whether these roots differ from those of the last [`Self::note_recorded`], if there was one.
+    pub fn has_recorded_changed(&self, roots: &[Vec<u8>]) -> bool {
+        let last = self.digests().recorded_bundle.clone();
+        last.is_some_and(|last| last != of_bundle(roots))
+    }
+
+    /// The server has seen these roots in its cluster's state.
+    pub fn note_recorded(&self, roots: &[Vec<u8>]) {
+        let digest = Some(of_bundle(roots));
+        self.note(|digests| digests.recorded_bundle = digest);
+    }
+
     /// Whether this join token differs from the last one used. `file` is where it comes from.
-    pub(crate) fn is_new_token(&self, token: &str, file: Option<&Path>) -> bool {
+    pub fn is_new_token(&self, token: &str, file: Option<&Path>) -> bool {
         let used = self.digests().join_token.clone();
         match used {
             Some(used) => used != hex(token.as_bytes()),
@@ -78,20 +99,20 @@ impl Used {
     }
 
     /// The agent trusts these roots, or newer ones of the same cluster.
-    pub(super) fn note_bundle(&self, roots: &[Vec<u8>]) {
+    pub fn note_bundle(&self, roots: &[Vec<u8>]) {
         let digest = Some(of_bundle(roots));
         self.note(|digests| digests.trust_bundle = digest);
     }
 
     /// The agent attested with this token, or was refused.
-    pub(super) fn note_token(&self, token: &str) {
+    pub fn note_token(&self, token: &str) {
         let digest = Some(hex(token.as_bytes()));
         self.note(|digests| digests.join_token = digest);
     }
 
     /// The key with which a join token must be tried again: a server may have used the token for
     /// this key, and its response was lost.
-    pub(super) fn failed_key(&self) -> MutexGuard<'_, Option<KeyAndCsr>> {
+    pub fn failed_key(&self) -> MutexGuard<'_, Option<KeyAndCsr>> {
         let key = self.failed_key.lock();
         key.unwrap_or_else(PoisonError::into_inner)
     }
@@ -116,6 +137,21 @@ impl Used {
     }
 }
 
+/// The roots (DER) to trust instead of the `stored` ones, if a new bundle has others. If the two share a
+/// root, it is unknown which is newer, so both are trusted until a server sends the current bundle.
+pub fn merged(mut roots: Vec<Vec<u8>>, stored: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
+    if shares_root(&roots, stored) {
+        let more = stored.iter().filter(|root| !roots.contains(root));
+        roots.extend(more.cloned().collect::<Vec<_>>());
+    }
+    (roots.iter().any(|root| !stored.contains(root))).then_some(roots)
+}
+
+/// Whether these are two versions of one cluster's bundle.
+pub fn shares_root(one: &[Vec<u8>], other: &[Vec<u8>]) -> bool {
+    one.iter().any(|root| other.contains(root))
+}
+
 fn changed(file: &Path) -> Option<SystemTime> {
     let found = std::fs::metadata(file).ok().filter(|found| found.is_file());
     found?.modified().ok()
@@ -128,12 +164,7 @@ fn of_bundle(roots: &[Vec<u8>]) -> String {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    let digest = digest(&SHA256, bytes);
-    digest
-        .as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(digest(&SHA256, bytes))
 }
 
 #[cfg(test)]
