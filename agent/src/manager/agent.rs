@@ -11,7 +11,7 @@ mod schedule;
 mod state_file;
 mod unknown_servers;
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -125,7 +125,8 @@ pub(super) struct Agent {
     cluster_generation: AtomicU64,
     file: StateFile,
     /// Seconds after the expiry of its SVID in which the agent may return, as a server last said.
-    return_window: AtomicU32,
+    /// `None` until one has.
+    return_window: Mutex<Option<u32>>,
     doubts: Doubts,
     is_locked: AtomicBool,
     pub(super) server_clock: Arc<ServerClock>,
@@ -195,7 +196,7 @@ impl Agent {
             replacement: tokio::sync::Mutex::default(),
             unknown_servers: Mutex::default(),
             cluster_generation: AtomicU64::new(0),
-            return_window: AtomicU32::new(0),
+            return_window: Mutex::default(),
             doubts: Doubts::default(),
             is_locked: AtomicBool::new(false),
             server_clock: Arc::new(ServerClock::new(environment::now())),

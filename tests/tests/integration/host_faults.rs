@@ -10,6 +10,11 @@ fn agent_run_after_renewals_with_a_full_disk_returns() -> anyhow::Result<()> {
 }
 
 #[test]
+fn agent_run_svid_expires_before_any_server_answers_waits_and_returns() -> anyhow::Result<()> {
+    run("expires_before_an_answer")
+}
+
+#[test]
 fn agent_run_after_an_interrupted_attestation_repeats_it() -> anyhow::Result<()> {
     run("interrupted_attestation")
 }

@@ -48,6 +48,17 @@ full_disk() {
     refuses 'no agent serves' ask healthcheck
 }
 
+expires_before_an_answer() {
+    echo "$RENEWED_OFTEN" >>extra
+    first
+    host 1 web-1 ''
+    stop web-1; stop 1
+    run_agent web-1
+    logs_more 2 'returning with the last SVID' web-1
+    start 1
+    eventually works
+}
+
 interrupted_attestation() {
     first
     at 1 invite host web-1 >invitation

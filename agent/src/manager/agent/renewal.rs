@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use chancery_api::spire::api::server::agent::v1 as api;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
-use chancery_base::environment;
+use chancery_base::{environment, lock};
 use chancery_client::credentials::{KeyAndCsr, Svid};
 use chancery_client::locks::is_host_locked;
 use chancery_client::state::{Keys, State};
@@ -51,7 +51,7 @@ impl Agent {
             // Without returns, only the saved SVID itself works after a restart.
             let may_wait = need == Need::Routine
                 && self.config.keys == Keys::Disk
-                && self.return_window.load(Ordering::Relaxed) == 0;
+                && lock(&self.return_window).unwrap_or(0) == 0;
             if may_wait && !self.can_save().await {
                 return Ok(());
             }

@@ -1,16 +1,14 @@
 //! The return of an agent whose SVID has expired or is refused.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chancery_api::chancery::returns::v1::GetWindowRequest;
 use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
 use chancery_base::backoff::Backoff;
-use chancery_base::environment;
+use chancery_base::{environment, lock};
 use chancery_client::attest::{self as protocol, last_svid};
 use chancery_client::credentials::{KeyAndCsr, Svid};
 use chancery_client::locks::is_host_locked;
-use chancery_client::servers::is_temporary;
 use chancery_client::tls::is_stranger;
 use tokio::time::Instant;
 use tonic::Code;
@@ -77,17 +75,20 @@ impl Agent {
         });
         let seconds = match tokio::time::timeout(WINDOW_TIMEOUT, call).await {
             Ok(Ok(window)) => window.get_ref().seconds,
-            Ok(Err(status)) if !is_temporary(&status) && !is_host_locked(&status) => 0,
+            // A SPIRE server.
+            Ok(Err(status)) if status.code() == Code::Unimplemented => 0,
             _ => return false,
         };
-        self.return_window.store(seconds, Ordering::Relaxed);
+        *lock(&self.return_window) = Some(seconds);
         true
     }
 
     /// Whether it is worth waiting for the cluster although `svid` has expired.
     pub(super) fn may_return(&self, svid: &Svid) -> bool {
-        let window = self.return_window.load(Ordering::Relaxed);
-        self.is_locked() || !svid.has_expired(environment::now().saturating_sub(window.into()))
+        let window = *lock(&self.return_window);
+        let is_open =
+            |seconds: u32| !svid.has_expired(environment::now().saturating_sub(seconds.into()));
+        self.is_locked() || window.map_or_else(|| !self.is_reattestable(), is_open)
     }
 
     /// Requests an SVID for `key`, with the key of the current SVID as the proof.
@@ -107,8 +108,9 @@ impl Agent {
                 Ok(returned.svid)
             }
             Err(protocol::AttestError::Call(status)) if is_refused && !is_host_locked(&status) => {
-                if status.code() == Code::PermissionDenied {
-                    self.return_window.store(0, Ordering::Relaxed);
+                let is_known = lock(&self.return_window).is_some();
+                if status.code() == Code::PermissionDenied || !is_known {
+                    *lock(&self.return_window) = Some(0);
                 }
                 self.set_locked(false);
                 Err(ClusterError::ReturnRefused(status))
