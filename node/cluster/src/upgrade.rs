@@ -89,7 +89,7 @@ impl Consensus {
     }
 
     /// Fails if the cluster has not reached this feature level.
-    pub(super) fn check_feature_level(&self, needs: u32) -> Result<(), UnfinishedUpgrade> {
+    pub fn check_feature_level(&self, needs: u32) -> Result<(), UnfinishedUpgrade> {
         let committed = self.registry().read().cluster().feature_level;
         match committed >= needs {
             true => Ok(()),

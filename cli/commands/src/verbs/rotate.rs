@@ -291,7 +291,7 @@ impl Rotate {
             return Ok(());
         }
         let mut lines = vec![match self.compromised {
-            true => "the stolen key is still trusted".to_owned(),
+            true => "the stolen key may still be trusted".to_owned(),
             false if self.revoke_file_keys => "keys from files are still trusted".to_owned(),
             false => "the rotation has not finished".to_owned(),
         }];

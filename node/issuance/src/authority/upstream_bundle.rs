@@ -115,6 +115,7 @@ impl BundleFollower<'_> {
         let mut is_first = true;
         let mut in_use = roots_in_use(&self.state.local());
         let mut tainted = tainted_roots(&self.state.local());
+        let mut was_upgraded = self.state.local().cluster().is_upgraded();
         while speaks(self.state) {
             tokio::select! {
                 bundle = received.recv() => {
@@ -139,9 +140,11 @@ impl BundleFollower<'_> {
                 *last = keys_in_use;
                 differs
             });
-            // Without `drops_roots_in_use`, a revoked root stays for as long as an active authority needs it.
+            // Until an upgrade is finished, a revoked root stays for as long as an active authority needs it.
+            let is_upgraded = self.state.local().cluster().is_upgraded();
+            let has_risen = std::mem::replace(&mut was_upgraded, is_upgraded) != is_upgraded;
             let before = std::mem::replace(&mut in_use, roots_in_use(&self.state.local()));
-            if !before.is_subset(&in_use) {
+            if has_risen || !before.is_subset(&in_use) {
                 record_at = Instant::now();
             }
             // Recording the bundle marks all authorities below a root that was tainted here.

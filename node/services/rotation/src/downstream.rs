@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chancery_inspect::HolderNames;
 use chancery_issuance::authority::trusting_revoked_root;
-use chancery_raft_store::command::{AuthorityName, Command};
+use chancery_raft_store::command::{AuthorityName, Command, FEATURE_LEVEL};
 use chancery_raft_store::directory::Trusting;
 use chancery_raft_store::model::Authority;
 use chancery_raft_store::model::AuthorityStatus::Revoked;
@@ -29,14 +29,20 @@ impl Pass<'_> {
             tokio::time::sleep(CHECK_INTERVAL).await;
             roots = self.trusted_roots();
         }
+        let level = self
+            .service
+            .state
+            .consensus()
+            .check_feature_level(FEATURE_LEVEL);
         let mut all = Trusting::default();
         for (root, by) in roots {
-            if self.request.force && !by.cannot_report.is_empty() {
+            if self.request.force && level.is_ok() && !by.cannot_report.is_empty() {
                 self.waive(&root).await?;
             }
             all.unconfirmed.extend(by.unconfirmed);
             all.cannot_report.extend(by.cannot_report);
         }
+        let upgrade = level.err().filter(|_| !all.cannot_report.is_empty());
         for (paths, what) in [
             (
                 all.unconfirmed,
@@ -61,6 +67,12 @@ impl Pass<'_> {
                 false => self.waits(Stage::Replacing, line),
             }
         }
+        self.progress.missing.extend(upgrade.map(|upgrade| {
+            format!(
+                "authority_compromised stays at least until this cluster's upgrade is finished, because confirmations \
+                 and -force cannot be recorded before: {upgrade}"
+            )
+        }));
         Ok(())
     }
 
@@ -76,18 +88,12 @@ impl Pass<'_> {
         revoked.into_iter().map(with_trusting).collect()
     }
 
-    /// During an upgrade, `authority_compromised` names such clusters until it has finished.
     async fn waive(&self, root: &Authority) -> Result<(), Status> {
-        let state = &self.service.state;
-        if state.local().cluster().is_upgraded() {
-            let name = AuthorityName {
-                kind: root.kind,
-                id: root.id.clone(),
-            };
-            state
-                .write(self.actor, Command::WaiveDownstream(name))
-                .await?;
-        }
+        let command = Command::WaiveDownstream(AuthorityName {
+            kind: root.kind,
+            id: root.id.clone(),
+        });
+        self.service.state.write(self.actor, command).await?;
         Ok(())
     }
 }
