@@ -38,7 +38,7 @@ interrupted_rotation() {
     department shop
     stolen=$(jwt_key)
     stop 2
-    refuses 'still trusted' at 1 rotate -compromised -downstream "$server" -kind jwt -wait 0s
+    refuses 'may still be trusted' at 1 rotate -compromised -downstream "$server" -kind jwt -wait 0s
     eventually prints "continue with .chancery rotate -compromised -downstream $server" at 1 cluster status -output json
     read -ra words < <(grep -o 'rotate -compromised -downstream[^`]*' out)
     at 1 "${words[@]}"

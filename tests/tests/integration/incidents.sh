@@ -115,7 +115,7 @@ missing() {
     eventually prints "$spare" at 1 rotate -compromised -dryRun
     refuses 'not the ID' at 1 rotate -compromised -resume 1-2-3
     eventually refuses 'node 3: it does not answer' at 1 rotate -compromised -wait 8s
-    grep -q 'still trusted' out
+    grep -q 'may still be trusted' out
     id=$(grep -om1 -- '-resume [^ ]*' out | cut -d ' ' -f 2)
 
     start 3

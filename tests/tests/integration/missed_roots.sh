@@ -28,7 +28,7 @@ compromised() {
     first
     for name in early late later; do host 1 "$name" ''; stop "$name"; done
     at 1 backup save -file before.backup
-    refuses 'still trusted' at 1 rotate -compromised -wait 1s
+    refuses 'may still be trusted' at 1 rotate -compromised -wait 1s
     stop 1; start 1
     eventually refuses 'a compromised authority still signs' at 1 cluster status -check
     read -ra resume < <(grep -om1 'rotate -compromised -kind x509 -kind jwt -resume [-0-9a-f]*' out)
