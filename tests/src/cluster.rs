@@ -184,6 +184,12 @@ impl Ports {
         self.first
     }
 
+    /// The `bind_port` for a server that reads SPIRE's configuration. Such a server derives its peer port from it,
+    /// and for any of the 50 ports that would be a port of another test.
+    pub fn for_spire_config(&self) -> u16 {
+        11_000 + self.first / 50
+    }
+
     /// Reserves ports that no other test uses.
     ///
     /// # Errors

@@ -209,7 +209,7 @@ spire_names() {
     chmod 0644 ca.key
     for name in server:chancery agent:chancery-agent; do ln -s "$BIN/${name#*:}" "spire-${name%:*}"; done
     cat >server.conf <<CONF
-server { trust_domain = "example.org" bind_address = "0.0.0.0" bind_port = $PORT data_dir = "$PWD/data" socket_path = "$PWD/sockets/admin.sock" }
+server { trust_domain = "example.org" bind_address = "0.0.0.0" bind_port = $SPIRE_PORT data_dir = "$PWD/data" socket_path = "$PWD/sockets/admin.sock" }
 plugins {
     KeyManager "memory" { plugin_data {} }
     NodeAttestor "join_token" { plugin_data {} }
@@ -225,7 +225,7 @@ CONF
     local address=::1
     grep -qs ' lo$' /proc/net/if_inet6 || address=127.0.0.1
     cat >agent.conf <<CONF
-agent { trust_domain = "example.org" server_address = "$address" server_port = $PORT data_dir = "$PWD/agent" socket_path = "$PWD/sockets/api.sock" trust_bundle_path = "ca.pem" }
+agent { trust_domain = "example.org" server_address = "$address" server_port = $SPIRE_PORT data_dir = "$PWD/agent" socket_path = "$PWD/sockets/api.sock" trust_bundle_path = "ca.pem" }
 plugins {
     KeyManager "memory" { plugin_data {} }
     NodeAttestor "join_token" { plugin_data {} }

@@ -103,6 +103,8 @@ async fn issue(agent: &Agent, node: &Node, entry: &str) -> anyhow::Result<Svid> 
 /// load.
 struct Load {
     stop: Arc<AtomicBool>,
+    /// How many roots the agent trusts.
+    roots: tokio::sync::watch::Receiver<usize>,
     task: tokio::task::JoinHandle<anyhow::Result<[usize; 3]>>,
 }
 
@@ -119,6 +121,7 @@ impl Load {
     fn of(mut agent: Agent, nodes: Vec<Node>, entry: String, with_jwt: bool) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
+        let (trusted, roots) = tokio::sync::watch::channel(agent.trust.roots.len());
         let task = tokio::spawn(async move {
             // Handshakes, SVIDs with a chain of one certificate, SVIDs with a chain of two.
             let mut counts = [0; 3];
@@ -137,6 +140,7 @@ impl Load {
                     .follow_bundle(channel.clone())
                     .await
                     .with_context(|| format!("bundle {turn} at node {}", node.id))?;
+                trusted.send_replace(agent.trust.roots.len());
                 if with_jwt {
                     agent
                         .jwt(channel, &entry, "someone")
@@ -151,7 +155,13 @@ impl Load {
             }
             Ok(counts)
         });
-        Self { stop, task }
+        Self { stop, roots, task }
+    }
+
+    /// Returns when the agent trusts so many roots, or when the load has failed.
+    async fn until_trusting(&mut self, count: usize) {
+        // `end` reports a failure.
+        let _ = self.roots.wait_for(|roots| *roots >= count).await;
     }
 
     async fn end(self) -> anyhow::Result<[usize; 3]> {

@@ -13,6 +13,7 @@ pub(crate) fn run(script: &str, scenario: &str) -> anyhow::Result<()> {
         .current_dir(dir.path())
         .env("BIN", bin_dir()?)
         .env("PORT", ports.first().to_string())
+        .env("SPIRE_PORT", ports.for_spire_config().to_string())
         .env("MODULE", softhsm_module()?)
         .output()?;
     ensure!(output.status.success(), "{}", text(&output));

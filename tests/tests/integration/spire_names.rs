@@ -29,7 +29,7 @@ impl Drop for Running {
 impl Installation {
     fn new() -> anyhow::Result<Self> {
         let (dir, ports) = (tempfile::tempdir()?, Ports::reserve()?);
-        let port = ports.first();
+        let port = ports.for_spire_config();
         let server = format!(
             r#"server {{ bind_address = "127.0.0.1" bind_port = "{port}" trust_domain = "a.test" data_dir = "./.data"
                 socket_path = "private/api.sock" }}
@@ -139,7 +139,7 @@ async fn log_of_refused_call_names_the_caller_at_level_error() -> anyhow::Result
     let trust = Trust::from_pem("a.test", spire.run(&admin("bundle show"))?)?;
     let token = spire.run(&admin("token generate"))?;
     let token = token.split_whitespace().nth(1).context("a token")?;
-    let address = format!("127.0.0.1:{}", spire.ports.first());
+    let address = format!("127.0.0.1:{}", spire.ports.for_spire_config());
     let agent = Agent::attest(&address, &trust, token, None).await?;
     spire.run(&admin(&format!("agent evict -spiffeID {}", agent.svid.id)))?;
     ensure!(agent.sync(agent.connect(&address).await?).await.is_err());

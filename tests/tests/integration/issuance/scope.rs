@@ -273,7 +273,7 @@ async fn learner_without_token_signs_with_certified_intermediate() -> anyhow::Re
 
     // A rotation waits for the node's intermediate of the next authority, not for a JWT key of its
     // own.
-    let load = Load::start_x509(agent.clone(), vec![learner.clone()], entry.clone());
+    let mut load = Load::start_x509(agent.clone(), vec![learner.clone()], entry.clone());
     for kind in KINDS {
         let prepared = cluster.cli(
             &first,
@@ -283,6 +283,8 @@ async fn learner_without_token_signs_with_certified_intermediate() -> anyhow::Re
         let prepared: Value = serde_json::from_slice(&prepared.stdout)?;
         let next = prepared["prepared_authority"]["authority_id"].as_str();
         let next = next.context("an id")?;
+        // `activate` does not wait for verifiers.
+        load.until_trusting(2).await;
         let words = ["localauthority", kind, "activate", "-authorityID", next];
         let activated = cluster.cli(&first, &words)?;
         ensure!(activated.status.success(), "{}", text(&activated));
