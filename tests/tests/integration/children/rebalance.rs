@@ -102,8 +102,8 @@ async fn streams_after_a_node_returns_spread_without_whole_bundles() -> anyhow::
         .map(attached)
         .collect::<Result<_, _>>()?;
     println!("streams of each node: {shares:?}");
-    // Each has ten on average, but clients avoid a node that answers slowly, as a new one does on a busy machine.
-    ensure!(shares.iter().all(|share| *share >= 1.0), "{shares:?}");
+    // Each has ten on average, and fewer than two once in 5,000 runs.
+    ensure!(shares.iter().all(|share| *share >= 2.0), "{shares:?}");
     assert_eq!(counts.whole_bundles.load(Ordering::SeqCst), CLUSTERS);
     // An agent's stream ends without an error, so the agent opens the next one at once.
     while timeout(LIMIT, updates.message()).await??.is_some() {}
