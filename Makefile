@@ -1,7 +1,7 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help dev install setup setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test test-programs full-counts fault-programs is-root test-integrations test-long faults regions reliability sim planted fuzz release-check bench figure-programs cluster-bench compare compare-release estate token-rate scaling docs lint fmt clean
+.PHONY: help dev install setup setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test test-programs full-counts fault-programs is-root test-integrations test-long faults random-operations regions reliability sim planted fuzz release-check bench figure-programs cluster-bench compare compare-release estate token-rate scaling docs lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`. The only default feature is jemalloc.
@@ -142,6 +142,9 @@ reliability: fault-programs ## a fixed number of rounds of every fault; resumes 
 
 faults: fault-programs ## faults on real processes for 20 minutes; needs root (ARGS="--list": which)
 	@$(FAULTS_BIN)/chancery-faults $(ARGS)
+
+random-operations: fault-programs ## administrators' operations during faults; needs root (ARGS="--seed 7 --rounds 20")
+	@CHANCERY_BIN_DIR=$(FAULTS_BIN) tests/random-operations/run $(ARGS)
 
 regions: fault-programs ## clusters with delay between regions, for ten minutes; needs root (ONLY=near,agents,barrier,failover,links,leader)
 	@$(FAULTS_BIN)/chancery-faults --regions $(or $(ONLY),$(REGION_SCENARIOS))

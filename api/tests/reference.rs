@@ -28,8 +28,9 @@ const CALLERS: [(&str, &str); 4] = [
 ];
 
 /// Services of the peer port outside the package `chancery.peer.v1`.
-const PEER_SERVICES: [&str; 8] = [
+const PEER_SERVICES: [&str; 9] = [
     "AuditPeer",
+    "KeyCopies",
     "SettingsPeer",
     "BackupPeer",
     "FederationLeader",

@@ -4,7 +4,7 @@
 //! PKCS#11 token ([`pkcs11`]), files ([`disk`]) or this process's memory ([`memory`]).
 //! `chancery-issuance` adds KeyManager plugins.
 //!
-//! Guarantees: a private key never leaves its backend; a refused PIN is not tried again; a token's
+//! Guarantees: a private key never leaves a token, and leaves other backends only by [`KeyCopies`]; a refused PIN is not tried again; a token's
 //! signature is verified before it is returned; every wait has a deadline, and every queue a limit.
 //!
 //! This crate signs bytes with named keys. It knows nothing about SPIFFE, certificates or clusters.
@@ -15,6 +15,7 @@
 //!   `CKA_EXTRACTABLE` false. The key is checked for both before it is used.
 
 mod ckr;
+mod copies;
 pub mod disk;
 mod error;
 pub mod memory;
@@ -30,6 +31,7 @@ mod with_key_files;
 
 use chancery_base::lock;
 pub use ckr::{Ckr, is_device_error};
+pub use copies::KeyCopies;
 pub use disk::{DiskConfig, DiskSigner, KeyDirectoryProblem, KeyFileProblem};
 pub use error::{PinWarning, Retry, SignerError, SlotContent, SlotSeen, TokenName};
 pub use memory::MemorySigner;

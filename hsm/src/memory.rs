@@ -1,12 +1,14 @@
 //! Keys in memory, for short-lived intermediates, demos and tests.
 //!
-//! aws-lc-rs generates and holds the keys, and wipes a private key after its last use. Private keys
-//! cannot be exported. Nothing is written to disk: the keys are lost when the process ends.
+//! aws-lc-rs generates and holds the keys, and wipes a private key after its last use.
+//! Nothing is written to disk: the keys are lost when the process ends.
 
 use std::fmt;
 
 use async_trait::async_trait;
+use zeroize::Zeroizing;
 
+use crate::copies::KeyCopies;
 use crate::error::SignerError;
 use crate::public_key::PublicKeyInfo;
 use crate::signature::Signature;
@@ -38,9 +40,33 @@ impl fmt::Debug for MemorySigner {
 }
 
 #[async_trait]
+impl KeyCopies for MemorySigner {
+    fn has(&self, key: &KeyRef) -> bool {
+        self.keys.find(key).is_ok()
+    }
+
+    fn export(&self, key: &KeyRef) -> Result<Zeroizing<Vec<u8>>, SignerError> {
+        self.keys.find(key)?.to_pkcs8()
+    }
+
+    async fn import(
+        &self,
+        key: &KeyRef,
+        public: &PublicKeyInfo,
+        pkcs8: &[u8],
+    ) -> Result<(), SignerError> {
+        self.keys.insert(SoftwareKey::copy(key, public, pkcs8)?)
+    }
+}
+
+#[async_trait]
 impl Signer for MemorySigner {
     fn kind(&self) -> BackendKind {
         BackendKind::Memory
+    }
+
+    fn copies(&self) -> Option<&dyn KeyCopies> {
+        Some(self)
     }
 
     fn token_serials(&self) -> Vec<String> {

@@ -14,6 +14,7 @@ use metrics::{
     gauge, histogram,
 };
 
+use crate::copies::KeyCopies;
 use crate::error::SignerError;
 use crate::public_key::PublicKeyInfo;
 use crate::signature::Signature;
@@ -113,6 +114,10 @@ impl<S: Signer> Metered<S> {
 impl<S: Signer> Signer for Metered<S> {
     fn kind(&self) -> BackendKind {
         self.inner.kind()
+    }
+
+    fn copies(&self) -> Option<&dyn KeyCopies> {
+        self.inner.copies()
     }
 
     fn token_serials(&self) -> Vec<String> {

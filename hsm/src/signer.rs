@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use aws_lc_rs::digest;
 
+use crate::copies::KeyCopies;
 use crate::error::SignerError;
 use crate::public_key::PublicKeyInfo;
 use crate::signature::Signature;
@@ -27,6 +28,11 @@ pub trait Signer: Send + Sync + 'static {
     /// for the old keys during a move to an HSM.
     fn kind_of(&self, _key: &KeyRef) -> BackendKind {
         self.kind()
+    }
+
+    /// Its keys that can be copied to other nodes, if it has such.
+    fn copies(&self) -> Option<&dyn KeyCopies> {
+        None
     }
 
     /// Serial numbers of the tokens behind this signer; empty if there are none.
@@ -129,6 +135,12 @@ impl BackendKind {
     #[must_use]
     pub const fn can_share(self) -> bool {
         matches!(self, Self::Pkcs11 | Self::SharedPlugin)
+    }
+
+    /// Whether each node can keep a copy of the same key.
+    #[must_use]
+    pub const fn can_copy(self) -> bool {
+        matches!(self, Self::Memory | Self::Disk)
     }
 
     /// Most keys that the backend holds, or for a token that it lists; `None` for plugins.
@@ -392,6 +404,10 @@ impl<S: Signer + ?Sized> Signer for Arc<S> {
 
     fn kind_of(&self, key: &KeyRef) -> BackendKind {
         (**self).kind_of(key)
+    }
+
+    fn copies(&self) -> Option<&dyn KeyCopies> {
+        (**self).copies()
     }
 
     fn token_serials(&self) -> Vec<String> {

@@ -119,7 +119,20 @@ impl SoftwareKey {
         })
     }
 
-    /// Exports the private key, for a backend that stores it.
+    /// A key that another node has sent.
+    pub(crate) fn copy(
+        key: &KeyRef,
+        public: &PublicKeyInfo,
+        pkcs8: &[u8],
+    ) -> Result<Self, SignerError> {
+        key.check_label()?;
+        Self::from_pkcs8(key.clone(), public.clone(), pkcs8).ok_or(SignerError::UnsupportedKey {
+            id: key.id,
+            reason: "the private key does not belong to the public key",
+        })
+    }
+
+    /// Exports the private key, for a backend that stores it or for another node.
     pub(crate) fn to_pkcs8(&self) -> Result<Zeroizing<Vec<u8>>, SignerError> {
         let failed = |_| SignerError::Crypto {
             operation: "encoding a key",

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
+use crate::copies::KeyCopies;
 use crate::{
     BackendKind, DiskSigner, Health, KeyListing, KeyRef, KeySpec, Metered, PublicKeyInfo,
     Signature, SignatureAlgorithm, Signer, SignerError,
@@ -57,6 +58,10 @@ impl Signer for WithKeyFiles {
 
     fn kind_of(&self, key: &KeyRef) -> BackendKind {
         self.backend_of(key).kind()
+    }
+
+    fn copies(&self) -> Option<&dyn KeyCopies> {
+        Some(&*self.files)
     }
 
     fn token_serials(&self) -> Vec<String> {

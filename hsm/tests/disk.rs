@@ -580,3 +580,29 @@ async fn open_with_previous_passphrase_seals_keys_again() {
     }
     assert!(open("old", None).await.is_err());
 }
+
+#[tokio::test]
+async fn import_stores_only_the_named_key_under_its_own_passphrase() {
+    let (site, key, public, file) = one_key(true).await;
+    let (other, first) = (Site::new(), site.open(true).await);
+    other.write_passphrase("another passphrase of 4712 horses\n", 0o600);
+    let pkcs8 = first
+        .copies()
+        .expect("copies")
+        .export(&key)
+        .expect("exports");
+    let unrelated = generate(&first, &fresh_key("ca/x509/2"), KeyType::EcP256).await;
+
+    let second = other.open(true).await;
+    let copies = second.copies().expect("copies");
+    assert!(copies.import(&key, &unrelated, &pkcs8).await.is_err());
+    assert!(copies.import(&key, &public, &pkcs8[1..]).await.is_err());
+    assert!(!copies.has(&key));
+    copies.import(&key, &public, &pkcs8).await.expect("imports");
+    drop(second);
+
+    signs(&other.open(true).await, &key, &public).await;
+    let copy = fs::read(other.file(key.id)).expect("reads");
+    assert_ne!(copy, file);
+    assert!(!copy.windows(32).any(|part| part == &pkcs8[36..68]));
+}

@@ -51,6 +51,7 @@ use chancery_base::process::no_core_dumps;
 use chancery_cluster::formation::VERSION;
 use chancery_conditions::catalogue::members::NOT_ISSUING;
 use chancery_conditions::log_upkeep;
+use chancery_issuance::authority::delete_copies_after_removal;
 use chancery_server_config::{Config, Problem};
 use chancery_settings_services::{Load, OwnSettings};
 use chancery_telemetry::{LogLevels, PrometheusHandle};
@@ -63,7 +64,7 @@ use tokio_util::sync::CancellationToken;
 use self::admin_port::AdminPort;
 use self::api::{Api, log_admin_api, serve_status};
 use self::attestors::read_attestor_files;
-use self::background::{spawn_authority_tasks, spawn_maintenance_tasks};
+use self::background::{spawn_authority_tasks, spawn_maintenance_tasks, spawn_rotations};
 use self::ca_keys::KeyBackend;
 use self::catching_up::{must_start_again, note_reason, start_again};
 pub(crate) use self::checks::{check_all, check_start};
@@ -269,6 +270,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     let parent = parent(&parts)?;
     let upstream = upstream_tasks(&parts, parent.clone())?;
     let driver = spawn_authority_tasks(&parts, upstream.as_ref(), &mut tasks);
+    let rotation = spawn_rotations(&parts, upstream.clone(), parent.clone(), &mut tasks);
     spawn_maintenance_tasks(&parts, &mut tasks);
     spawn_department_tasks(&parts, parent.clone(), &mut tasks);
     spawn_kubernetes_tasks(&parts, &mut tasks);
@@ -279,7 +281,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     start_platforms(&parts, &mut tasks)?;
     let api = Api::new(
         &parts,
-        parent,
+        rotation,
         upstream,
         driver,
         attestor_files,
@@ -337,7 +339,9 @@ async fn stop(parts: &Parts, running: &mut Running) {
         }
         // The others need not wait for a removed node that serves nobody.
         if cluster.members.removed().now_or_never().is_some() {
-            cluster.finder.report_stop().await;
+            let has_deleted_keys =
+                delete_copies_after_removal(&cluster.state, &parts.issuance.ca_keys).await;
+            cluster.finder.report_stop(has_deleted_keys).await;
         }
         parts.changes.written().await;
         // Peer port: last, because those calls needed it. Consensus ends with its runtime, and so at

@@ -64,6 +64,9 @@ pub struct Health {
     /// `agents.return_within` is set.
     has_returns: bool,
     refresh_hint: u32,
+    key_cache_seconds: u32,
+    /// While this node leads: what rotations wait for.
+    pub(crate) rotation_waits: Arc<std::sync::Mutex<Vec<String>>>,
     settings: Arc<OwnSettings>,
     pub(crate) backup:
         Arc<std::sync::Mutex<Option<chancery_api::chancery::cluster::v1::BackupStatus>>>,
@@ -96,6 +99,8 @@ impl Health {
             audit,
             has_returns: config.agents.return_within > 0,
             refresh_hint: config.web.refresh_hint(),
+            key_cache_seconds: config.web.key_cache_seconds(),
+            rotation_waits: Arc::default(),
             settings,
             backup: Arc::default(),
             impaired: Arc::default(),
@@ -285,6 +290,8 @@ impl SelfStatus for Health {
             backup: chancery_base::lock(&self.backup).clone(),
             settings_digest: self.settings.values().digest(),
             refresh_hint: self.refresh_hint,
+            key_cache_seconds: self.key_cache_seconds,
+            rotation_waits: chancery_base::lock(&self.rotation_waits).clone(),
             owes_ledger: self.ledger.has_unrecorded(),
             // The peer port adds what it knows.
             ..wire::NodeStatusResponse::default()

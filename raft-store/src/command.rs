@@ -21,6 +21,7 @@ mod membership;
 mod nested;
 mod outcome;
 mod returns;
+mod rotation;
 mod set;
 mod swarm;
 
@@ -69,13 +70,16 @@ pub use self::outcome::{EntryResult, Outcome, Refusal};
 pub use self::returns::{
     AllowReturns, NoteDownstreamMember, ReturnAgent, ReturnProof, SetReturnWindow,
 };
+pub use self::rotation::{
+    BeginRotation, EndRotation, NoteDownstreamKey, NoteRemovedServer, NoteTrustingHosts,
+};
 pub use self::set::{ApplySet, RefusedChange, SetAction, SetChange, SetObject, SetOutcome};
 pub use self::swarm::{
     ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SetSwarm, UseProof,
     WithdrawRevocation,
 };
 
-use crate::model::{Binding, ChildHealth, Department};
+use crate::model::{AuthorityScope, Binding, ChildHealth, Department};
 
 /// Identifies a request for ever: a retry with the same id is applied once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -118,7 +122,8 @@ pub struct Proposal {
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
                 90, 91, 92, 93, 94, 95, 100, 101, 102, 103, 104, 105, 106, 110, \
                 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, \
-                140, 141, 142, 143, 150, 151, 152, 153, 154, 155, 160, 161, 162, 169, 170, 171"
+                140, 141, 142, 143, 150, 151, 152, 153, 154, 155, 160, 161, 162, 169, 170, 171, \
+                172, 173, 174, 175, 176, 177"
     )]
     pub command: Option<Command>,
 }
@@ -410,9 +415,27 @@ pub enum Command {
     /// Sets the cluster clock back, because the voters' clocks have returned from a jump.
     #[prost(message, tag = "170")]
     UndoClockJump(SetClock),
-    /// Records that the keys of authorities may be stolen.
+    /// Records that the keys of authorities may be stolen. Only the last release proposes it.
     #[prost(message, tag = "171")]
     MarkCompromised(MarkCompromised),
+    /// Begins a rotation, or joins the open one.
+    #[prost(message, tag = "172")]
+    BeginRotation(BeginRotation),
+    /// Records that the open rotation is done, or cancels it.
+    #[prost(message, tag = "173")]
+    EndRotation(EndRotation),
+    /// Records which hosts may still trust an authority that has left the bundle.
+    #[prost(message, tag = "174")]
+    NoteTrustingHosts(NoteTrustingHosts),
+    /// Records that a removed server has stopped, or that its disk is no way to sign.
+    #[prost(message, tag = "175")]
+    NoteRemovedServer(NoteRemovedServer),
+    /// Records the key of an SVID that a stolen authority has signed for an honest downstream server.
+    #[prost(message, tag = "176")]
+    NoteDownstreamKey(NoteDownstreamKey),
+    /// As [`Self::ActivateAuthority`], but a person asks for it.
+    #[prost(message, tag = "177")]
+    ReplaceAuthority(AuthorityName),
 }
 
 impl Proposal {
@@ -523,6 +546,12 @@ impl Command {
             Self::RevokeInvitation(_) => "revoke_invitation",
             Self::InheritAuthority(_) => "inherit_authority",
             Self::MarkCompromised(_) => "mark_compromised",
+            Self::BeginRotation(_) => "begin_rotation",
+            Self::EndRotation(_) => "end_rotation",
+            Self::NoteTrustingHosts(_) => "note_trusting_hosts",
+            Self::NoteRemovedServer(_) => "note_removed_server",
+            Self::NoteDownstreamKey(_) => "note_downstream_key",
+            Self::ReplaceAuthority(_) => "replace_authority",
             Self::SetLocks(_) => "set_locks",
             Self::LiftLocks(_) => "lift_locks",
             Self::ChangeLocks(_) => "change_locks",
@@ -544,9 +573,20 @@ impl Command {
     /// member of the last release would stop at it or apply it differently. `None` for a command that the last release knows.
     pub fn feature_level(&self) -> Option<u32> {
         let is_new = match self {
-            Self::SetParentServers(_) | Self::WaiveDownstream(_) => true,
+            Self::SetParentServers(_)
+            | Self::WaiveDownstream(_)
+            | Self::BeginRotation(_)
+            | Self::EndRotation(_)
+            | Self::NoteTrustingHosts(_)
+            | Self::NoteRemovedServer(_)
+            | Self::NoteDownstreamKey(_)
+            | Self::ReplaceAuthority(_) => true,
+            Self::SetAuthorityScope(command) => command.scope() == AuthorityScope::Copied,
             Self::SyncUpstream(command) => command.drops_roots_in_use,
-            Self::NoteChild(command) => command.child.iter().any(|c| c.trusted_roots.is_some()),
+            Self::NoteChild(command) => command
+                .child
+                .iter()
+                .any(|c| c.trusted_roots.is_some() || c.bundle_sequence.is_some()),
             _ => false,
         };
         is_new.then_some(FEATURE_LEVEL)

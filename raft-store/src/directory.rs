@@ -21,6 +21,7 @@ mod locks;
 mod origins;
 mod owners;
 mod pool;
+mod rotations;
 mod sets;
 mod sharing;
 mod swarms;
@@ -49,11 +50,14 @@ pub use self::sets::Sets;
 pub use self::swarms::Swarms;
 use crate::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Child, Cluster, Department, DownstreamCa,
-    Entry, JoinToken, KeyIntent, Member, Selector, TokenLogin,
+    Entry, JoinToken, KeyIntent, Member, Rotations, Selector, TokenLogin,
 };
 use crate::model::{ClosedOrigin, Invitation, NodeToken, Origin};
 use crate::store::{Row, StoreError};
 use crate::view::{Guarded, Lookup, Table, Writes, decode, meta, parent_key, prefix_end};
+
+/// A join token without its hash and origin: the expiry, department, return window and running end.
+type KnownToken = (i64, Box<str>, Option<u32>, i64);
 
 /// Path of the server's own SPIFFE ID: parent of node aliases.
 pub const SERVER_PATH: &str = "/spire/server";
@@ -68,7 +72,7 @@ pub struct Directory {
     /// Without banned agents.
     agent_expiry: Expiry<String>,
     /// Expiry, department and return window by token digest.
-    join_tokens: BTreeMap<Vec<u8>, (i64, Box<str>, Option<u32>)>,
+    join_tokens: BTreeMap<Vec<u8>, KnownToken>,
     /// By token digest, for the tokens that have an origin.
     join_token_origins: BTreeMap<Vec<u8>, Origin>,
     join_token_expiry: Expiry<Vec<u8>>,
@@ -92,6 +96,7 @@ pub struct Directory {
     access: Access,
     sets: Sets,
     locks: Locks,
+    rotations: Rotations,
     /// By row key.
     closed_origins: BTreeMap<Vec<u8>, ClosedOrigin>,
     digest: Vec<u8>,
@@ -170,7 +175,7 @@ impl Directory {
                 }
             }
             Table::JoinTokens => {
-                if let Some((old, department, _)) = self.join_tokens.remove(key) {
+                if let Some((old, department, ..)) = self.join_tokens.remove(key) {
                     self.departments.join_tokens.remove(&department);
                     self.join_token_expiry.remove(old, key.to_vec());
                     self.join_token_origins.remove(key);
@@ -182,6 +187,7 @@ impl Directory {
                         token.expires_at,
                         token.department.into(),
                         token.return_within,
+                        token.running_end_ms,
                     );
                     self.join_tokens.insert(key.to_vec(), known);
                     self.join_token_origins
@@ -259,6 +265,7 @@ impl Directory {
                 let (name, entries) = (text(table, key)?, self.entries.by_sequence.from(0));
                 self.departments.set(name, value_of(table, value)?, entries);
             }
+            Table::Rotations => self.rotations = value_of(table, value)?.unwrap_or_default(),
             Table::Estate => {
                 self.entries.changes.note(LookupKey::Estate);
                 self.departments.estate = value_of(table, value)?.unwrap_or_default();
@@ -344,12 +351,14 @@ impl Directory {
     }
 
     pub(crate) fn join_token(&self, sha256: &[u8]) -> Option<JoinToken> {
-        let (expires_at, department, return_within) = self.join_tokens.get(sha256)?;
+        let (expires_at, department, return_within, running_end_ms) =
+            self.join_tokens.get(sha256)?;
         Some(JoinToken {
             sha256: sha256.to_vec(),
             expires_at: *expires_at,
             department: department.to_string(),
             return_within: *return_within,
+            running_end_ms: *running_end_ms,
             origin: self.origin_of_token(sha256).cloned().map(Box::new),
         })
     }
@@ -832,6 +841,7 @@ mod tests {
             department: "shop".into(),
             return_within: Some(0),
             origin: None,
+            running_end_ms: 0,
         };
         let agent = Agent {
             path: "/a".into(),

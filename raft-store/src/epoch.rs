@@ -31,12 +31,13 @@ use crate::apply::{Withdrawal, WithdrawalResult, fold_digest};
 use crate::log::key;
 use crate::machine::transfer::{Filler, build, cleared, current_column, for_each_row};
 use crate::model::{
-    Authority, AuthorityStatus, Cluster, Entry, EpochEnd, KeyIntent, Member, PastEpoch, TokenLogin,
+    Authority, AuthorityStatus, Cluster, Entry, EpochEnd, KeyIntent, Member, PastEpoch,
+    RemovedServer, Rotations, TokenLogin,
 };
 use crate::snapshot::{self, Snapshots};
 use crate::store::{Batch, Column, Durability, Row, Store, StoreError};
 use crate::types::{LogId, PeerNode, StoredMembership, Vote};
-use crate::view::{Table, Writes, decode, meta};
+use crate::view::{ROTATIONS_KEY, Table, Writes, decode, meta};
 use crate::{codec, migrate};
 
 /// Longest configured lifetimes in seconds, for SVIDs without a lifetime of their own.
@@ -71,6 +72,8 @@ pub struct EpochParameters {
     pub lifetimes: Lifetimes,
     /// The token with the shared keys is lost too, so the new member needs new authorities.
     pub lacks_shared_keys: bool,
+    /// The new member runs on the disk of the former member with its peer address, so that disk is not lost.
+    pub keeps_own_disk: bool,
     /// What the past epoch withdrew after this state, with the lifts, in order.
     pub withdrawals: Vec<Withdrawal>,
 }
@@ -203,6 +206,10 @@ struct Conversion<'a> {
     digest: Vec<u8>,
     revision_max: i64,
     node_id_max: u64,
+    /// The members of the past epoch whose disks are gone.
+    lost: Vec<u64>,
+    has_copied_keys: bool,
+    rotations: Rotations,
     /// Rows that the new epoch wrote.
     written: Writes,
 }
@@ -222,6 +229,9 @@ impl<'a> Conversion<'a> {
             digest: Vec::new(),
             revision_max: 0,
             node_id_max: 0,
+            lost: Vec::new(),
+            has_copied_keys: false,
+            rotations: Rotations::default(),
             written: Writes::new(),
         }
     }
@@ -262,6 +272,15 @@ impl<'a> Conversion<'a> {
             Table::Members => {
                 let member: Member = decode(table, &value)?;
                 self.node_id_max = self.node_id_max.max(member.node_id);
+                let is_own = member.peer_address == self.beginning.member.peer_address;
+                if !(member.is_disk_safe || is_own && self.beginning.keeps_own_disk) {
+                    self.lost.push(member.node_id);
+                }
+                return Ok(None);
+            }
+            // The goals of the authorities stay, but a person confirms the new cluster's servers again.
+            Table::Rotations => {
+                self.rotations.removed = decode::<Rotations>(table, &value)?.removed;
                 return Ok(None);
             }
             Table::Requests
@@ -290,6 +309,7 @@ impl<'a> Conversion<'a> {
             Table::Authorities => {
                 let authority: Authority = decode(table, &value)?;
                 self.unrecorded()?.authority(&authority);
+                self.has_copied_keys |= authority.is_copied();
                 if authority.node_id == 0 && !self.beginning.lacks_shared_keys {
                     return Ok(Some(value));
                 }
@@ -382,6 +402,15 @@ impl<'a> Conversion<'a> {
         cluster.last_node_id = node_id;
         let holders = self.unrecorded()?.holders(node_id);
         cluster.holder_rows += holders.len() as u64;
+        for node_id in self.lost.iter().filter(|_| self.has_copied_keys) {
+            self.rotations.add_removed(RemovedServer {
+                node_id: *node_id,
+                running_ms: cluster.time().running().0,
+                has_stopped: true,
+                keys_up_to: cluster.last_sequence,
+                is_lost: true,
+            });
+        }
         cluster.last_sequence = later(cluster.last_sequence)?;
         cluster.bundle_sequence = later(cluster.bundle_sequence)?;
         let revision = cluster.revision_floor.max(self.revision_max).max(0);
@@ -411,6 +440,13 @@ impl<'a> Conversion<'a> {
                 member.encode_to_vec(),
             ),
         ];
+        if !self.rotations.removed.is_empty() {
+            rows.push(write(
+                Table::Rotations,
+                ROTATIONS_KEY,
+                self.rotations.encode_to_vec(),
+            ));
+        }
         self.written.extend(
             holders
                 .iter()

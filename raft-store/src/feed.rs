@@ -80,6 +80,8 @@ pub enum ChangeKind {
     AuthorityRemoved(String),
     /// Trust bundle changed.
     BundleChanged,
+    /// A rotation began, changed or ended, or something was learned about a removed server.
+    RotationChanged,
     /// The issuance mode changed.
     IssuanceModeSet,
     /// The authority scope changed.

@@ -399,6 +399,7 @@ impl Scope {
             | Table::Invitations
             | Table::Locks
             | Table::Estate
+            | Table::Rotations
             | Table::Sets
             | Table::SetMembers
             | Table::Revocations => self != Self::Nothing,

@@ -20,6 +20,7 @@ mod nested;
 mod origin;
 mod policy;
 mod returns;
+mod rotation;
 mod set;
 mod shared;
 mod swarm;
@@ -49,6 +50,10 @@ pub use self::nested::{BundleBounds, Child, TrustedRoots, UpstreamSeen};
 pub use self::origin::{ClosedOrigin, Origin, OriginKind};
 pub use self::policy::Policy;
 pub use self::returns::DownstreamMember;
+pub use self::rotation::{
+    Changed, ConfirmedServer, Goal, HostList, RemovedServer, Rotation, RotationEnd, RotationReason,
+    Rotations, WrongDate,
+};
 pub use self::set::Set;
 pub use self::shared::{Shareable, Shared};
 pub use self::swarm::{Revocation, Share, Swarm, SwarmQuota, SwarmUsers};

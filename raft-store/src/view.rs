@@ -12,6 +12,7 @@ mod login;
 mod memory;
 mod nested;
 mod revocation;
+mod rotation;
 mod set;
 mod stored;
 mod swarm;
@@ -28,6 +29,7 @@ pub use self::department::Guarded;
 pub(crate) use self::ledger::{holder_key, holder_prefix};
 pub(crate) use self::nested::child_key;
 pub(crate) use self::revocation::revocation_key;
+pub(crate) use self::rotation::ROTATIONS_KEY;
 pub(crate) use self::stored::StoredState;
 pub(crate) use self::swarm::used_proof_key;
 use crate::feed::{Change, ChangeKind, FeedIndex};
@@ -123,6 +125,8 @@ pub enum Table {
     Locks = 46,
     /// [`crate::model::ClosedOrigin`] by origin, cause and agent.
     ClosedOrigins = 47,
+    /// One row: the last rotation, and the removed servers.
+    Rotations = 48,
 }
 
 /// Names of the single rows of [`Table::Meta`].
@@ -150,7 +154,7 @@ impl Table {
 
     /// Table and record key of a row key; `None` if this version does not know the table.
     pub fn of(row_key: &[u8]) -> Option<(Self, &[u8])> {
-        const ALL: [Table; 41] = [
+        const ALL: [Table; 42] = [
             Table::Meta,
             Table::Entries,
             Table::EntrySequence,
@@ -192,6 +196,7 @@ impl Table {
             Table::Invitations,
             Table::Locks,
             Table::ClosedOrigins,
+            Table::Rotations,
         ];
         let (tag, key) = row_key.split_first()?;
         ALL.into_iter().find(|t| *t as u8 == *tag).map(|t| (t, key))
@@ -282,6 +287,8 @@ pub struct Txn<'a> {
     changes: Vec<Change>,
     log_index: u64,
     time: ClusterTime,
+    /// The member on whose admin socket the command was given; otherwise 0.
+    pub(crate) admin_socket_of: u64,
 }
 
 impl<'a> Txn<'a> {
@@ -293,6 +300,7 @@ impl<'a> Txn<'a> {
             own: Writes::new(),
             cluster: OnceCell::new(),
             cluster_changed: false,
+            admin_socket_of: 0,
             first_deleted: memory::FirstDeleted::default(),
             changes: Vec::new(),
             log_index,

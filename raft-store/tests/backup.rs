@@ -174,6 +174,7 @@ fn history() -> Vec<LogEntry> {
                 sha256: vec![byte; 32],
                 expires_at: 0,
                 origin: None,
+                running_end_ms: 0,
             }),
             ttl: 600,
             ..CreateJoinToken::default()
@@ -230,6 +231,7 @@ fn history() -> Vec<LogEntry> {
 fn beginning(end: EpochEnd) -> EpochParameters {
     EpochParameters {
         lacks_shared_keys: false,
+        keeps_own_disk: true,
         withdrawals: Vec::new(),
         cluster_id: "next".into(),
         end,

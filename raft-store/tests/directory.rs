@@ -80,6 +80,7 @@ impl Model {
                         sha256: vec![n; 32],
                         expires_at,
                         origin: None,
+                        running_end_ms: 0,
                     };
                     self.tokens.insert(n, token);
                 }

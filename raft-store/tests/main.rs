@@ -50,6 +50,8 @@ mod sampled_returns;
 #[cfg(test)]
 mod sampled_revocations;
 #[cfg(test)]
+mod sampled_rotations;
+#[cfg(test)]
 mod sampled_sets;
 #[cfg(test)]
 mod sampled_signing_requests;

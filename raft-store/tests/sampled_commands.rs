@@ -97,6 +97,7 @@ pub(crate) fn registering() -> [Command; 11] {
                 sha256: vec![1; 32],
                 expires_at: 0,
                 origin: None,
+                running_end_ms: 0,
             }),
             ttl: 600,
             alias: Some(entry()),
@@ -430,7 +431,8 @@ pub(crate) fn commands() -> Vec<(String, Sample)> {
         .chain(crate::sampled_invitations::commands())
         .chain(crate::sampled_locks::commands())
         .chain(crate::sampled_faults::commands())
-        .chain(crate::sampled_revocations::commands());
+        .chain(crate::sampled_revocations::commands())
+        .chain(crate::sampled_rotations::commands());
     all.map(|command| {
         let name = format!("command-{}", command.name());
         let encode = |p: &Proposal| codec::encode_proposal(p);

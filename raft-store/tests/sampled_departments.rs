@@ -60,6 +60,7 @@ fn sign_in() -> SignIn {
         address: "192.0.2.1:4711".into(),
         origin: None,
         inviter: String::new(),
+        running_end_ms: 0,
     }
 }
 

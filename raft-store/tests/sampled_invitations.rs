@@ -27,6 +27,8 @@ fn invitation() -> Invitation {
         role: 2,
         sign_in_ttl: 9,
         enrolled: Vec::new(),
+        invited_on: 0,
+        running_end_ms: 0,
     }
 }
 

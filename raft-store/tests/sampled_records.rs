@@ -79,6 +79,7 @@ pub(crate) fn authority() -> Authority {
         upstream_chain: Vec::new(),
         upstream_root: String::new(),
         upstream_tainted: false,
+        ..Default::default()
     }
 }
 
@@ -116,6 +117,8 @@ pub(crate) fn node_token() -> NodeToken {
         expires_at: 1_800_003_600,
         auto_promote: true,
         replaces: 2,
+        invited_on: 0,
+        running_end_ms: 0,
     }
 }
 
@@ -178,6 +181,7 @@ pub(crate) fn bundle_authority() -> BundleAuthority {
         upstream: false,
         cluster_id: String::new(),
         recorded_at: 0,
+        compromised: false,
     }
 }
 
@@ -195,6 +199,7 @@ pub(crate) fn child() -> Child {
         newest_root: 0,
         tainted_key_ids: Vec::new(),
         audit_checkpoints: Vec::new(),
+        bundle_sequence: None,
     }
 }
 
@@ -237,6 +242,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         can_reattest: true,
         agent_version: "1.14.0".into(),
         origin: None,
+        downstream_keys: Vec::new(),
     };
     let member = Member {
         node_id: 2,
@@ -421,6 +427,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
                 sha256: vec![1; 32],
                 expires_at: 1_800_000_600,
                 origin: None,
+                running_end_ms: 0,
             }),
         ),
         ("record-authority", message(authority())),

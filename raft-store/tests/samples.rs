@@ -243,6 +243,7 @@ fn samples() -> Vec<(String, Sample)> {
         .chain(crate::sampled_faults::records())
         .chain(crate::sampled_origins::records())
         .chain(crate::sampled_revocations::records())
+        .chain(crate::sampled_rotations::records())
         .chain(single)
         .collect()
 }

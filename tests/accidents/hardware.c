@@ -1,9 +1,10 @@
-// The clocks, disk and HSM of one test machine. Its programs preload this library, and use it as their PKCS#11 module.
+// The clocks, address, disk and HSM of one test machine. Its programs preload this library, and use it as their PKCS#11 module.
 // The test controls it through the shared file $MACHINE_HARDWARE.
 #ifndef __x86_64__
 #error "the accidents need an x86-64 machine"
 #endif
 #define _GNU_SOURCE
+#include <arpa/inet.h>
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -42,6 +43,14 @@ __attribute__((constructor)) static void start(void) {
     }
     close(memory);
     close(file);
+}
+
+// Connects from the loopback address $MACHINE_IP, so that routing rules can tell the machines apart.
+int connect(int fd, const struct sockaddr *to, socklen_t size) {
+    struct sockaddr_in from = {AF_INET};
+    if (to->sa_family == AF_INET && getenv("MACHINE_IP") && inet_aton(getenv("MACHINE_IP"), &from.sin_addr))
+        bind(fd, (struct sockaddr *)&from, sizeof from);
+    return syscall(SYS_connect, fd, to, size);
 }
 
 static void hang_while(volatile long *flag) {

@@ -28,6 +28,7 @@ pub use self::directory::close_to_others;
 use self::format::{KeyFile, Private};
 pub use self::problem::{KeyDirectoryProblem, KeyFileProblem};
 use self::seal::{Passphrase, Sealer};
+use crate::copies::KeyCopies;
 use crate::error::SignerError;
 use crate::lock;
 use crate::public_key::PublicKeyInfo;
@@ -114,11 +115,6 @@ impl DiskSigner {
         })
     }
 
-    /// Whether one of the files has this key.
-    pub(crate) fn has(&self, key: &KeyRef) -> bool {
-        self.store.keys.find(key).is_ok()
-    }
-
     /// Makes a change on a thread that may block. It is completed even if the caller gives up.
     async fn change<T: Send + 'static>(
         &self,
@@ -189,10 +185,13 @@ impl Store {
     }
 
     fn generate(&self, spec: &KeySpec) -> Result<PublicKeyInfo, SignerError> {
-        let id = spec.key.id;
-        self.keys.require_free(id)?;
+        self.keys.require_free(spec.key.id)?;
         // Generate before locking the directory: searching for primes takes long.
-        let made = SoftwareKey::generate(spec)?;
+        self.add(SoftwareKey::generate(spec)?)
+    }
+
+    fn add(&self, made: SoftwareKey) -> Result<PublicKeyInfo, SignerError> {
+        let id = made.reference().id;
         let bytes = encode(&made, self.sealer.as_ref())?;
         let public = made.public().clone();
         let directory = lock(&self.directory);
@@ -256,9 +255,34 @@ fn encode(key: &SoftwareKey, sealer: Option<&Sealer>) -> Result<Zeroizing<Vec<u8
 }
 
 #[async_trait]
+impl KeyCopies for DiskSigner {
+    fn has(&self, key: &KeyRef) -> bool {
+        self.store.keys.find(key).is_ok()
+    }
+
+    fn export(&self, key: &KeyRef) -> Result<Zeroizing<Vec<u8>>, SignerError> {
+        self.store.keys.find(key)?.to_pkcs8()
+    }
+
+    async fn import(
+        &self,
+        key: &KeyRef,
+        public: &PublicKeyInfo,
+        pkcs8: &[u8],
+    ) -> Result<(), SignerError> {
+        let copy = SoftwareKey::copy(key, public, pkcs8)?;
+        self.change(move |store| store.add(copy)).await.map(drop)
+    }
+}
+
+#[async_trait]
 impl Signer for DiskSigner {
     fn kind(&self) -> BackendKind {
         BackendKind::Disk
+    }
+
+    fn copies(&self) -> Option<&dyn KeyCopies> {
+        Some(self)
     }
 
     fn token_serials(&self) -> Vec<String> {

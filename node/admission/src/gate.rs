@@ -6,7 +6,6 @@
 //! identity.
 
 use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -19,7 +18,7 @@ use chancery_identity::locks::Refused;
 use chancery_identity::x509_svid::{Purpose, verify_chain};
 use chancery_inspect::Contacts;
 use chancery_issuance::issue::BACKDATE_SECONDS;
-use chancery_raft_store::model::{Agent, AuthorityKind, AuthorityStatus, Department, Right};
+use chancery_raft_store::model::{Agent, AuthorityKind, Department, Right};
 use chancery_raft_store::standing::{self, Accepted, AgentStopped, Credential, IdRights};
 use chancery_raft_store::{ChangeKind, Directory};
 use chancery_transport::{Caller, KeyCaller};
@@ -178,15 +177,33 @@ impl Gate for LocalGate {
             return None;
         }
         let (state, caller) = (self.state.clone(), caller.clone());
+        let (trust_domain, admin_ids) = (self.trust_domain.clone(), self.admin_ids());
         Some(Box::pin(async move {
             let mut feed = state.registry().subscribe_to_cluster();
             loop {
                 if let Err(refused) = check_credential(&state.local(), &caller) {
                     return Denial::of_lock(method, &refused).into_status();
                 }
+                // The call may be the thief's.
+                if state.local().rotations().after_theft().is_some() {
+                    let facts = Facts {
+                        now: caller_clock(&caller, &state),
+                        directory: &state.local(),
+                        caller: &caller,
+                        trust_domain: &trust_domain,
+                        admin_ids: &admin_ids,
+                    };
+                    if let Err(denial) = authorize(method, &caller, facts.now, &facts) {
+                        return denial.into_late_status();
+                    }
+                }
                 loop {
                     match feed.recv().await.map(|change| change.kind) {
-                        Ok(ChangeKind::LocksChanged | ChangeKind::StateReplaced)
+                        Ok(
+                            ChangeKind::LocksChanged
+                            | ChangeKind::RotationChanged
+                            | ChangeKind::StateReplaced,
+                        )
                         | Err(RecvError::Lagged(_)) => break,
                         Ok(_) => {}
                         Err(RecvError::Closed) => return Status::unavailable("this node stops"),
@@ -283,6 +300,23 @@ pub fn is_signed_here(state: &StateHandle, trust_domain: &TrustDomain, caller: &
     caller.id().is_some_and(|id| id.is_member_of(trust_domain)) && facts.is_ours()
 }
 
+/// The caller's ID if it is an agent in good standing, for methods that anybody may call.
+pub fn calling_host<'a>(
+    state: &StateHandle,
+    trust_domain: &TrustDomain,
+    caller: &'a Caller,
+) -> Option<&'a SpiffeId> {
+    let id = caller.id().filter(|id| id.is_agent())?;
+    let facts = Facts {
+        now: caller_clock(caller, state),
+        directory: &state.local(),
+        caller,
+        trust_domain,
+        admin_ids: &BTreeSet::new(),
+    };
+    matches!(facts.agent(id), AgentStanding::Known { .. }).then_some(id)
+}
+
 /// Whether the caller has signed in as an administrator of the whole cluster.
 pub fn is_administrator(state: &StateHandle, caller: &KeyCaller) -> bool {
     let now = state.expiry_clock();
@@ -355,6 +389,20 @@ pub fn admit_local<T>(method: &str, message: T) -> Result<Request<T>, Denial> {
     Ok(request)
 }
 
+/// Whether this state admits a caller to `method` at `now` (Unix seconds), for models.
+#[cfg(feature = "testing")]
+pub fn admits(directory: &Directory, method: &str, caller: &Caller, now: i64) -> bool {
+    let facts = Facts {
+        directory,
+        caller,
+        now,
+        trust_domain: &TrustDomain::parse(&directory.cluster().trust_domain)
+            .expect("the cluster is founded"),
+        admin_ids: &BTreeSet::new(),
+    };
+    authorize(method, caller, now, &facts).is_ok()
+}
+
 /// What the state says about a caller.
 struct Facts<'a> {
     directory: &'a Directory,
@@ -368,22 +416,20 @@ struct Facts<'a> {
 impl Facts<'_> {
     /// Whether this cluster signed the caller's SVID. Any CA of the trust domain, such as a
     /// downstream one, can sign the same ID and serial number; it must not gain this cluster's
-    /// rights by that.
+    /// rights by that. Nor must the thief of one of this cluster's keys.
     fn is_ours(&self) -> bool {
         let Caller::Certificate(caller) = self.caller else {
             return true;
         };
         let authorities = || self.directory.authorities_of(AuthorityKind::X509);
-        let mut revoked = DefaultHasher::new();
-        // An agent may still renew over its open connection.
-        if !caller.id().is_agent() || self.admin_ids.contains(caller.id()) {
-            for authority in authorities().filter(|a| a.status() == AuthorityStatus::Revoked) {
-                authority.id.hash(&mut revoked);
-            }
-        }
-        caller.is_ours(revoked.finish(), || {
-            // The connection may have outlived the SVID.
-            let (chain, at) = (caller.chain(), self.now.min(caller.not_after()));
+        let cluster = self.directory.cluster();
+        let version = cluster.bundle_sequence << 1 | u64::from(cluster.is_upgraded());
+        caller.is_ours(version, || {
+            // The connection may have outlived the SVID, or its root.
+            let (chain, at) = (
+                caller.chain(),
+                self.now.min(caller.not_after()).max(caller.not_before()),
+            );
             if chain.len() > 1 {
                 return signed_here(chain, self.trust_domain, &own_cas(self.directory), at);
             }
@@ -394,8 +440,39 @@ impl Facts<'_> {
                 let own = own_cas(self.directory);
                 return verify_chain(chain, self.trust_domain, &own, Purpose::Either, at).is_ok();
             }
+            let is_of = |roots: &[Vec<u8>]| {
+                verify_chain(chain, self.trust_domain, roots, Purpose::Either, at).is_ok()
+            };
             !self.is_in_own_department()
+                && (chain.is_empty() || is_of(&self.directory.unsuspected_roots()))
         })
+    }
+
+    /// SHA-256 of the key of the caller's SVID.
+    fn key(&self) -> Option<&[u8]> {
+        match self.caller {
+            Caller::Certificate(caller) => caller.key_sha256(),
+            _ => None,
+        }
+    }
+
+    /// Whether an agent has requested an SVID of the downstream server with this path for the caller's key, while a
+    /// stolen authority signed.
+    fn has_recorded_downstream_key(&self, path: &str) -> bool {
+        let entries = self
+            .directory
+            .entries_named(path)
+            .filter(|entry| entry.downstream);
+        entries
+            .flat_map(|entry| self.directory.above(entry).paths)
+            .filter_map(|path| self.directory.agent(&path))
+            .filter(|agent| standing::check_agent(agent).is_ok())
+            .any(|agent| {
+                agent
+                    .downstream_keys
+                    .iter()
+                    .any(|key| self.key() == Some(key))
+            })
     }
 
     /// Whether the caller's ID is in the department that this whole cluster belongs to. The department's
@@ -452,7 +529,7 @@ impl CallerFacts for Facts<'_> {
         // SVIDs of other trust domains are verified by their own bundles.
         let counts = !id.is_member_of(self.trust_domain) || self.is_ours();
         if !counts {
-            tracing::warn!(%id, "not admitted by admin_ids: another cluster signed its X.509-SVID");
+            tracing::warn!(%id, "not admitted by admin_ids: another cluster signed its X.509-SVID, or a compromised authority");
         }
         counts
     }
@@ -469,7 +546,13 @@ impl CallerFacts for Facts<'_> {
         let flags = IdRights::of(self.directory, id.path()).flags();
         // An entry gives rights only to SVIDs that this cluster signed.
         if flags.any() && !self.is_ours() {
-            tracing::warn!(%id, "not admitted by its entry: another cluster signed its X.509-SVID");
+            if flags.downstream && self.has_recorded_downstream_key(id.path()) {
+                return EntryFlags {
+                    admin: false,
+                    downstream: true,
+                };
+            }
+            tracing::warn!(%id, "not admitted by its entry: another cluster signed its X.509-SVID, or a compromised authority");
             return EntryFlags::default();
         }
         flags
@@ -520,8 +603,8 @@ impl CallerFacts for Facts<'_> {
         match standing::check_agent(agent) {
             Err(AgentStopped::Banned) => AgentStanding::Banned,
             Err(AgentStopped::Locked) => AgentStanding::Locked,
-            Ok(()) if !self.is_ours() => {
-                tracing::warn!(%id, "not admitted as this agent: another CA signed its X.509-SVID");
+            Ok(()) if !self.key().is_some_and(|key| agent.has_key(key)) && !self.is_ours() => {
+                tracing::warn!(%id, "not admitted as this agent: another CA signed its X.509-SVID, or a compromised authority");
                 AgentStanding::Absent
             }
             Ok(()) => AgentStanding::Known {

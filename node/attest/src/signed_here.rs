@@ -10,13 +10,13 @@ use chancery_raft_store::Directory;
 use chancery_raft_store::model::{AuthorityKind, AuthorityStatus};
 use rustls::pki_types::CertificateDer;
 
-/// DER of this cluster's X.509 authorities, without revoked ones. With an upstream CA, SVIDs of a
+/// DER of this cluster's X.509 authorities, without revoked and stolen ones. With an upstream CA, SVIDs of a
 /// revoked authority still chain to a root of the trust bundle.
 pub fn own_cas(directory: &Directory) -> Vec<Vec<u8>> {
     let own = directory.authorities(AuthorityKind::X509);
-    let trusted = own
-        .iter()
-        .filter(|authority| authority.status() != AuthorityStatus::Revoked);
+    let trusted = own.iter().filter(|authority| {
+        authority.status() != AuthorityStatus::Revoked && !directory.is_stolen(authority)
+    });
     trusted
         .map(|authority| authority.certificate.clone())
         .collect()

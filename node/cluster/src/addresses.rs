@@ -11,7 +11,10 @@ use chancery_api::chancery::peer::v1 as wire;
 use chancery_api::chancery::peer::v1::bootstrap_client::BootstrapClient;
 use chancery_api::chancery::peer::v1::control_client::ControlClient;
 use chancery_base::errors::chain;
+use chancery_raft_store::model::Member;
 use chancery_transport::{PeerTls, PinPolicy};
+use tonic::Status;
+use tonic::transport::Channel;
 
 use super::Consensus;
 use super::peer_keys::PeerKeys;
@@ -26,7 +29,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for finding out whether another process has this node's key.
 const OWN_KEY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for a removed node to report that it has stopped.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a member cannot be reached at an address.
 #[derive(Debug, thiserror::Error)]
@@ -160,7 +163,7 @@ impl MemberFinder {
         let answer = tokio::time::timeout(CALL_TIMEOUT, client.node_status(request)).await;
         let answer = answer.unwrap_or_else(|_| {
             let why = format!("no answer from {address} within {CALL_TIMEOUT:?}");
-            Err(tonic::Status::unavailable(why))
+            Err(Status::unavailable(why))
         });
         let status = understood(node, answer).map_err(|e| network.rollback.inspect(e))?;
         let mut stated = status.addresses.iter().filter(|a| a.node_id == node);
@@ -176,15 +179,38 @@ impl MemberFinder {
         Ok(stated)
     }
 
+    /// A new connection to a member's recorded address and pinned key, for a CA key.
+    ///
+    /// # Errors
+    /// It states another address, as a clone would, or it does not answer.
+    pub async fn connect_as_recorded(
+        &self,
+        member: &Member,
+    ) -> Result<(Channel, wire::Target), Status> {
+        let (node, recorded) = (member.node_id, &member.peer_address);
+        let pin = self
+            .peers
+            .find(node)
+            .filter(|(address, pin)| address == recorded && pin[..] == member.spki_sha256);
+        let (_, pin) = pin.ok_or_else(|| {
+            Status::failed_precondition(format!(
+                "node {node} states another address than its recorded one, {recorded}"
+            ))
+        })?;
+        let connected = self.tls.connect(recorded, PinPolicy::Exactly(pin)).await;
+        let (channel, _) = connected.map_err(|error| Status::unavailable(chain(&error)))?;
+        Ok((channel, self.consensus.inner.network.target(node)))
+    }
+
     /// Reports to the other members that this node was removed and has stopped serving.
-    pub async fn report_stop(&self) {
+    pub async fn report_stop(&self, has_deleted_keys: bool) {
         let others = self.consensus.pins().into_iter().map(|pin| pin.node_id);
         let others = others.filter(|id| *id != self.consensus.me());
         let reports = others
             .filter_map(|id| self.peers.find(id))
             .map(async |(address, key)| {
                 let mut client = BootstrapClient::new(self.tls.channel(&address, key));
-                let report = client.leave(wire::LeaveRequest {});
+                let report = client.leave(wire::LeaveRequest { has_deleted_keys });
                 // Without the report the member waits until this node could not have served anyway.
                 if let Ok(Err(error)) = tokio::time::timeout(LEAVE_TIMEOUT, report).await {
                     tracing::debug!(address, %error, "cannot report to this member that this node has stopped");

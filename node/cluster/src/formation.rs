@@ -66,6 +66,8 @@ pub struct Plan {
     pub stay_learner: bool,
     /// This node cannot use keys that nodes share.
     pub lacks_token: bool,
+    /// This node has only a token or a plugin, so it cannot store copies of keys.
+    pub cannot_copy_keys: bool,
 }
 
 /// Identity that this node got.
@@ -476,6 +478,7 @@ fn join_request(plan: &Plan) -> wire::JoinRequest {
         version: VERSION.into(),
         stay_learner: plan.stay_learner,
         lacks_token: plan.lacks_token,
+        cannot_copy_keys: plan.cannot_copy_keys,
         is_listening: true,
         feature_level: FEATURE_LEVEL,
         ..wire::JoinRequest::default()

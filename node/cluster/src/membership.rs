@@ -279,6 +279,16 @@ impl Consensus {
                     continue;
                 }
             }
+            if matches!(step, Step::DropLearner(_)) {
+                // A server deletes its CA keys only if it has applied its own removal.
+                members
+                    .applied_everywhere(
+                        self.registry().applied_index(),
+                        SETTLED_INTERVAL,
+                        Duration::ZERO,
+                    )
+                    .await;
+            }
             let carried_out = tokio::time::timeout(STEP_LIMIT, self.carry_out(&step)).await;
             match carried_out.unwrap_or_else(|_| Err("no answer in time".into())) {
                 Ok(()) => tracing::info!(?step, "membership changed"),

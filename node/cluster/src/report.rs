@@ -198,6 +198,7 @@ impl Members {
             issuance_mode: registry.cluster().issuance_mode().as_str().to_owned(),
             authority_scope: registry.cluster().authority_scope().as_str().to_owned(),
             scope_left: Vec::new(),
+            rotation_waits: Vec::new(),
             upstream: None,
             conditions: Vec::new(),
             leader_region: consensus

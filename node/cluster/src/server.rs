@@ -124,6 +124,10 @@ impl PeerServer {
             )));
         }
         match self.pins.find(target.from) {
+            // Only a copy of this node's disk can call with this node's key.
+            _ if target.from == target.to => Err(Status::permission_denied(
+                "the caller claims to be this node",
+            )),
             Some((_, pin)) if pin == *connection.remote_spki_sha256() => Ok(target.from),
             _ => Err(Status::permission_denied(format!(
                 "the calling key is not pinned for node {}",

@@ -140,6 +140,8 @@ impl PodMembership {
             expires_at: 0,
             auto_promote: true,
             replaces: old.node_id,
+            running_end_ms: 0,
+            invited_on: 0,
         };
         self.write(Command::CreateNodeToken(CreateNodeToken {
             token: Some(token),

@@ -33,6 +33,8 @@ pub const SHARED_BACKENDS: [&str; 2] = ["pkcs11", "shared-plugin"];
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 /// The same interval while a member does not answer.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// A removal records when it was proposed. The removed member may get a barrier until it is committed.
+const COMMITTED_WITHIN: Duration = Duration::from_secs(60);
 /// Time limit of a status request.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
@@ -384,16 +386,33 @@ impl Members {
         }
     }
 
-    /// Members whose removal this process noticed within `limit`. Earlier removals count from the
-    /// start of the process.
+    /// Members that were removed within `limit` and are not known to have stopped. A removal counts from
+    /// when this process noticed it, or from its recorded time if that was long before.
     fn left_within(&self, limit: Duration) -> Vec<u64> {
         let now = self.consensus.clock().boottime();
-        let removed: Vec<u64> = self.consensus.registry().read().removed_members().collect();
+        let directory = self.consensus.registry().read();
+        let running = self.consensus.cluster_time(directory.cluster()).running();
+        let removed: Vec<u64> = directory.removed_members().collect();
         let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
         left.retain(|id, _| removed.contains(id));
         let found = removed.into_iter().map(|id| {
-            let at = *left.entry(id).or_insert(now);
-            (id, now.saturating_sub(at))
+            let noticed = now.saturating_sub(*left.entry(id).or_insert(now));
+            let since = match directory
+                .rotations()
+                .removed
+                .iter()
+                .find(|s| s.node_id == id)
+            {
+                Some(server) if server.has_stopped => Duration::MAX,
+                Some(server) => {
+                    let proposed = Duration::from_millis(
+                        u64::try_from(running.0 - server.running_ms).unwrap_or(0),
+                    );
+                    noticed.max(proposed.saturating_sub(COMMITTED_WITHIN))
+                }
+                None => noticed,
+            };
+            (id, since)
         });
         found
             .filter(|(_, since)| *since <= limit)

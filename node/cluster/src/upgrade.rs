@@ -71,7 +71,8 @@ impl fmt::Display for UnfinishedUpgrade {
         }
         write!(
             f,
-            "the cluster reaches feature level {} when every server has supported it for ten minutes",
+            "the cluster reaches feature level {} when every server has supported it for ten minutes, or at once with \
+             `chancery cluster finish-upgrade`",
             self.level
         )
     }
@@ -94,6 +95,23 @@ impl Consensus {
         match committed >= needs {
             true => Ok(()),
             false => Err(self.upgrade_to(needs)),
+        }
+    }
+
+    /// The command that finishes an upgrade now; `None` if it is finished.
+    ///
+    /// # Errors
+    /// A member is not upgraded, or does not answer.
+    pub fn finish_upgrade(&self) -> Result<Option<Command>, UnfinishedUpgrade> {
+        let raise = RaiseFeatureLevel {
+            level: FEATURE_LEVEL,
+        };
+        match self.check_feature_level(FEATURE_LEVEL) {
+            Ok(()) => Ok(None),
+            Err(upgrade) if upgrade.is_supported_by_all() => {
+                Ok(Some(Command::RaiseFeatureLevel(raise)))
+            }
+            Err(upgrade) => Err(upgrade),
         }
     }
 
@@ -190,7 +208,7 @@ mod tests {
 
     #[test]
     fn unfinished_upgrade_names_what_remains() {
-        let end = "the cluster reaches feature level 25 when every server has supported it for ten minutes";
+        let end = "the cluster reaches feature level 25 when every server has supported it for ten minutes, or at once with `chancery cluster finish-upgrade`";
         assert_eq!(
             remaining(&[(2, 24)]),
             format!(

@@ -538,6 +538,7 @@ mod tests {
                 sha256: vec![n; 32],
                 expires_at,
                 origin: None,
+                running_end_ms: 0,
             };
             put(&mut directory, Table::JoinTokens, &[n; 32], &token);
         }

@@ -7,8 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chancery_api::chancery::inspect::v1::{Contact, Host};
+use chancery_api::chancery::rotation::v1::HostBundle;
 use chancery_base::environment::Clock;
 use chancery_conditions::catalogue;
+use chancery_raft_store::model::Agent;
 
 use crate::RefusedHosts;
 
@@ -23,6 +25,8 @@ const CONDITIONS_MAX: usize = 8;
 #[derive(Clone)]
 pub struct Contacts {
     clock: Arc<dyn Clock>,
+    /// Seconds since boot.
+    started_at: u64,
     hasher: RandomState,
     /// By the hash of the agent's path, so that a call allocates nothing.
     agents: Arc<Mutex<HashMap<u64, Seen>>>,
@@ -38,6 +42,12 @@ struct Seen {
     address: Option<IpAddr>,
     /// One bit for each of [`condition_names`].
     conditions: u64,
+    /// Sequence number of the newest trust bundle that it has confirmed.
+    confirmed: u64,
+    /// The same for the newest that it has fetched.
+    fetched: u64,
+    /// When it first fetched that one, in seconds since boot.
+    fetched_at: u64,
 }
 
 /// An agent counts as connected until this is dropped.
@@ -53,6 +63,7 @@ impl Contacts {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             refused: RefusedHosts::new(Arc::clone(&clock)),
+            started_at: clock.boottime().as_secs(),
             clock,
             hasher: RandomState::new(),
             agents: Arc::default(),
@@ -61,11 +72,15 @@ impl Contacts {
 
     /// Notes a call of the agent with this path.
     pub fn note(&self, path: &str, address: Option<IpAddr>) {
-        let (key, now) = (self.hasher.hash_one(path), self.now());
+        let now = self.now();
+        self.with(path, |seen| (seen.at, seen.address) = (now, address));
+    }
+
+    fn with(&self, path: &str, change: impl FnOnce(&mut Seen)) {
+        let key = self.hasher.hash_one(path);
         let mut agents = self.agents();
         if agents.len() < AGENTS_MAX || agents.contains_key(&key) {
-            let seen = agents.entry(key).or_default();
-            (seen.at, seen.address) = (now, address);
+            change(agents.entry(key).or_default());
         }
     }
 
@@ -74,6 +89,45 @@ impl Contacts {
         if let Some(seen) = self.agents().get_mut(&self.hasher.hash_one(path)) {
             seen.has_stopped = true;
         }
+    }
+
+    /// Notes that the agent with this path receives the trust bundle with this sequence number.
+    pub fn note_fetch(&self, path: &str, sequence: u64) {
+        let now = self.now();
+        self.with(path, |seen| {
+            seen.at = now;
+            if seen.fetched < sequence {
+                // This call shows that the last response has arrived.
+                seen.confirmed = seen.confirmed.max(seen.fetched);
+                (seen.fetched, seen.fetched_at) = (sequence, now);
+            }
+        });
+    }
+
+    /// What this node knows of the trust bundle of an agent.
+    pub fn bundle_of(&self, agent: &Agent) -> Option<HostBundle> {
+        let (seen, now) = (
+            *self
+                .agents()
+                .get(&self.hasher.hash_one(agent.path.as_str()))?,
+            self.now(),
+        );
+        Some(HostBundle {
+            agent: agent.sequence,
+            silent_seconds: if seen.streams > 0 {
+                0
+            } else {
+                now.saturating_sub(seen.at)
+            },
+            confirmed: seen.confirmed,
+            fetched: seen.fetched,
+            fetched_seconds: now.saturating_sub(seen.fetched_at),
+        })
+    }
+
+    /// Seconds since this node began to note contacts.
+    pub fn up_seconds(&self) -> u64 {
+        self.now().saturating_sub(self.started_at)
     }
 
     /// The agents that this node has refused.
@@ -146,6 +200,13 @@ impl Contacts {
 }
 
 impl OpenContact {
+    /// Notes that the agent has confirmed the trust bundle with this sequence number.
+    pub fn confirm_bundle(&self, sequence: u64) {
+        if let Some(seen) = self.contacts.agents().get_mut(&self.key) {
+            seen.confirmed = seen.confirmed.max(sequence);
+        }
+    }
+
     /// Notes the agent's conditions. Only names of the catalogue are kept, so an agent cannot store text here.
     pub fn report(&self, conditions: &[String]) {
         let bit = |wanted: &String| {

@@ -72,8 +72,16 @@ pub fn platforms<'a>(paths: impl Iterator<Item = &'a str>, consequence: &str) ->
 }
 
 /// The first names, and the number of the others; `None` if there is none.
-pub fn list(mut names: impl Iterator<Item = String>) -> Option<String> {
-    let first = Vec::from_iter(names.by_ref().take(NAMED_MAX)).join(", ");
+pub fn list(names: impl Iterator<Item = String>) -> Option<String> {
+    list_by(names, |name| name)
+}
+
+/// The same, but `name` is called only for those that are shown.
+pub fn list_by<T>(
+    mut names: impl Iterator<Item = T>,
+    name: impl Fn(T) -> String,
+) -> Option<String> {
+    let first = Vec::from_iter(names.by_ref().take(NAMED_MAX).map(name)).join(", ");
     match names.count() {
         0 => Some(first).filter(|text| !text.is_empty()),
         more => Some(format!("{first} and {more} more")),

@@ -39,6 +39,12 @@ impl<'a> HolderNames<'a> {
         }
     }
 
+    /// The first of the holders with these paths, and the number of the others.
+    pub fn list(directory: &Directory, paths: &[&str]) -> String {
+        let names = HolderNames::new(directory);
+        crate::disruption::list_by(paths.iter(), |path| names.of(path)).unwrap_or_default()
+    }
+
     /// The name of the holder with this path: its host name if that has a suffix, its downstream
     /// cluster, the `-spiffeID` of its join token, or its own SPIFFE ID.
     pub fn of(&self, path: &str) -> String {

@@ -35,6 +35,11 @@ impl Keys {
         matches!(self, Self::Pkcs11(_) | Self::Plugin { shared: true, .. })
     }
 
+    /// Whether new keys are in files or in memory, from where they can be copied to other nodes.
+    pub fn can_copy(&self) -> bool {
+        matches!(self, Self::Memory | Self::Disk(_))
+    }
+
     /// The key files of this node: those of the backend `disk`, or those from before a move to an HSM.
     pub fn files(&self) -> Option<&DiskKeys> {
         match self {

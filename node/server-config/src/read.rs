@@ -275,8 +275,8 @@ fn issuance(
 ) -> impl FnOnce(&mut ConfigFile, Option<&Keys>, Option<&Upstream>) -> Issuance + use<> {
     let mode: Option<String> = file.optional("issuance.mode", one_of(&["direct", "intermediate"]), "`\"direct\"`",
         "Which key signs X.509-SVIDs. `direct`: the authority's key. `intermediate`: a short-lived CA key in each server's memory, so that servers can sign X.509-SVIDs while the HSM is unavailable ([issuance modes](concepts/authorities.md#issuance-modes)). Used when the cluster is created; later change it with `chancery issuance mode`.");
-    let authority_scope: Option<String> = file.optional("issuance.authority_scope", one_of(&["shared", "per-node"]), "`\"shared\"` with keys in an HSM or with `keys.plugin.shared`, otherwise `\"per-node\"`",
-        "`shared`: all servers use the same authorities, with keys in an HSM or a plugin that each server can reach. `per-node`: each server has its own ([authority scope](concepts/authorities.md#authority-scope)). Used when the cluster is created; later change it with `chancery localauthority migrate`.");
+    let authority_scope: Option<String> = file.optional("issuance.authority_scope", one_of(&["shared", "per-node"]), "`\"shared\"`; with a plugin that lacks `keys.plugin.shared`, `\"per-node\"`",
+        "`shared`: all servers use the same authorities; they copy keys in files or memory to each other, and all reach the same HSM or plugin. `per-node`: each server has its own ([authority scope](concepts/authorities.md#authority-scope)). Used when the cluster is created; later change it with `chancery localauthority migrate`.");
     let intermediate_ttl = file.optional("issuance.intermediate_ttl", duration(5 * SECOND, 7 * DAY), "`\"24h\"`, or a sixth of `issuance.ca_ttl` if that is shorter",
         "Lifetime of a server's intermediate CA, which is renewed after 40 to 50 % of it. At most 168h and a sixth of `issuance.ca_ttl`.");
     let agent_ttl = file.or("issuance.agent_ttl", duration(5 * SECOND, 30 * DAY), "\"1h\"",
@@ -355,10 +355,9 @@ fn issuance(
                     "needs issuance.jwt_issuer; set that to the HTTPS URL at which verifiers find the keys, like \"https://oidc.example.org\"");
             }
         }
-        let in_token = keys.is_some_and(Keys::can_share);
-        if authority_scope == Some(AuthorityScope::Shared) && keys.is_some() && !in_token {
+        if authority_scope == Some(AuthorityScope::Shared) && keys.is_some_and(|keys| !keys.can_share() && !keys.can_copy()) {
             file.report("issuance.authority_scope",
-                "is \"shared\", but nodes can share keys only in an HSM: set keys.backend = \"pkcs11\", or use \"per-node\"");
+                "is \"shared\", but the keys of this KeyManager plugin belong to one node: declare them shared, or use \"per-node\"");
         }
         Issuance {
             mode,

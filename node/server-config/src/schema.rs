@@ -74,6 +74,8 @@ pub(super) const WEB: &[Key] = &[
         "URL of the key set in the discovery document, if relying parties get it from elsewhere."),
     key("oidc.own_keys_only", Kind::Bool, Absent("`false`"),
         "Limits the [key set](reference/oidc.md#size-of-the-key-set) to this cluster's own JWT keys, also for `oidc export`."),
+    key("oidc.verifier_cache", span(seconds(1), seconds(7 * DAY)), Absent("`\"10m\"`"),
+        "How long relying parties cache the key set. A [rotation](concepts/authorities.md#who-a-rotation-waits-for) waits this long before a new key signs."),
     key("oidc.introspection", Kind::Bool, Absent("`false`"),
         "Serves `POST /introspect` for the tokens of [swarms](reference/swarms.md#introspection)."),
     key("oidc.introspection_callers", Kind::Texts { items_max: 100 }, Absent("anybody"),

@@ -101,7 +101,7 @@ const TABLE: &[(&str, &str, Scope, Effect)] = &[
     ("node_attestors.x509pop", "mode spiffe_prefix agent_path_template max_intermediates max_rsa_key_size verify_client_ip", Cluster, Restart),
     ("node_attestors.x509pop", "ca_bundle_path ca_bundle_paths", CaFile, Restart),
     ("oidc", "address listen_socket_path", Node, Restart),
-    ("oidc", "jwks_uri own_keys_only introspection introspection_callers token_endpoint token_rate_per_source token_rate_per_agent", Cluster, Restart),
+    ("oidc", "jwks_uri own_keys_only verifier_cache introspection introspection_callers token_endpoint token_rate_per_source token_rate_per_agent", Cluster, Restart),
     ("oidc.acme", "directory_url domain_name email tos_accepted", Node, Restart),
     ("oidc.serving_cert_file", "cert_file_path key_file_path file_sync_interval", Node, Restart),
     ("pacing", "waiting_max renewal_share renewal_window_max", Node, Restart),

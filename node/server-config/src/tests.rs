@@ -564,7 +564,7 @@ fn parse_storage_section_has_defaults_and_bounds() {
 }
 
 #[test]
-fn parse_shared_scope_without_hsm_reports_it() {
+fn parse_scope_accepts_both_with_keys_in_files() {
     let scope = |text: &str| parse(&with("", text)).map(|c| c.issuance.authority_scope);
     assert_eq!(scope("").unwrap(), None);
     let per_node = scope("[issuance]\nauthority_scope = 'per-node'").unwrap();
@@ -572,10 +572,9 @@ fn parse_shared_scope_without_hsm_reports_it() {
         per_node,
         Some(chancery_raft_store::model::AuthorityScope::PerNode)
     );
-    assert_eq!(
-        problems(&with("", "[issuance]\nauthority_scope = 'shared'")),
-        [
-            "issuance.authority_scope: is \"shared\", but nodes can share keys only in an HSM: set keys.backend = \"pkcs11\", or use \"per-node\""
-        ]
+    assert!(
+        scope("[issuance]\nauthority_scope = 'shared'")
+            .unwrap()
+            .is_some()
     );
 }

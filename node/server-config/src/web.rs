@@ -24,6 +24,8 @@ const TOKEN_RATE_PER_AGENT: u32 = 20;
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 const FILE_SYNC_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Envoy's default.
+const VERIFIER_CACHE: Duration = Duration::from_secs(600);
 /// The certificate of a TCP port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServingCertificate {
@@ -73,6 +75,8 @@ pub struct Web {
     pub oidc: Option<Oidc>,
     /// URL of the key set, if it is not below the issuer.
     pub jwks_uri: Option<String>,
+    /// How long relying parties may cache the key set.
+    pub verifier_cache: Duration,
     /// Whether the key set has only this cluster's keys.
     pub own_keys_only: bool,
     /// Who may call token introspection, if it is served; anybody if the list is empty.
@@ -128,6 +132,7 @@ pub(super) struct RawOidc {
     listen_socket_path: Option<PathBuf>,
     jwks_uri: Option<String>,
     own_keys_only: Option<bool>,
+    verifier_cache: Option<RawDuration>,
     introspection: Option<bool>,
     introspection_callers: Option<Vec<String>>,
     token_endpoint: Option<bool>,
@@ -205,6 +210,10 @@ pub(super) fn check(
         federation: settings,
         bundle: bundle_endpoint(federation.bundle_endpoint, problems),
         jwks_uri: oidc.jwks_uri.clone(),
+        verifier_cache: oidc
+            .verifier_cache
+            .as_ref()
+            .map_or(VERIFIER_CACHE, |time| time.0),
         own_keys_only: oidc.own_keys_only.unwrap_or(false),
         introspection: introspection(&oidc, own, problems),
         platform_rate_per_source: oidc.token_rate_per_source.unwrap_or(TOKEN_RATE_PER_SOURCE),
@@ -485,6 +494,12 @@ impl Web {
         self.bundle.as_ref().map_or(0, |endpoint| {
             u32::try_from(endpoint.refresh_hint.as_secs()).unwrap_or(u32::MAX)
         })
+    }
+
+    /// Seconds for which OIDC verifiers cache the keys; 0 without a listener.
+    pub fn key_cache_seconds(&self) -> u32 {
+        let seconds = u32::try_from(self.verifier_cache.as_secs()).unwrap_or(u32::MAX);
+        self.oidc.as_ref().map_or(0, |_| seconds)
     }
 
     /// The certificates of all TCP ports, with the section that each is from.

@@ -19,7 +19,6 @@ use chancery_invite_services::InvitationsService;
 use chancery_issuance::authority::{Driver, UpstreamTasks};
 use chancery_issuance::signing::SvidSigner;
 use chancery_issuance::upstream::Settings as Upstream;
-use chancery_issuance::upstream::parent::Parent;
 use chancery_lock_services::LocksService;
 use chancery_platform::Exchange;
 use chancery_rotation_services::RotationService;
@@ -56,7 +55,7 @@ impl Api {
     /// Starts the background tasks of the services.
     pub(super) fn new(
         parts: &Parts,
-        parent: Option<Arc<Parent>>,
+        rotation: RotationService,
         upstream: Option<UpstreamTasks>,
         driver: Driver,
         attestor_files: AttestorFiles,
@@ -98,13 +97,10 @@ impl Api {
             pacing,
             limits,
             return_within: config.agents.return_within,
-            attestors: with_plugin_attestors(
-                parts,
-                attestors(config, attestor_files, issuer, state),
-            ),
+            attestors: with_plugin_attestors(parts, attestors(config, attestor_files, state)),
             audit: audit.clone(),
             ledger: issuance.ledger.clone(),
-            manual_rotation: parts.rotation.manual.clone(),
+            manual_rotation: parts.manual_rotation.clone(),
             upstream_tasks: upstream,
             federation: parts.federation.clone(),
             platforms: parts.platforms.clone(),
@@ -144,6 +140,7 @@ impl Api {
         let admin = AdminServices {
             driver,
             wrappable_keys: config.keys.are_wrappable(),
+            is_passphrase_elsewhere: rotation.settings.is_passphrase_elsewhere,
             state: state.clone(),
             issuer: issuer.clone(),
             ledger: issuance.ledger.clone(),
@@ -182,10 +179,6 @@ impl Api {
             enrolment_file: config.enrolment_file(),
             refresh_hint: config.web.refresh_hint(),
             bundle_sync_seconds: config.kubernetes.bundle_sync_seconds,
-        };
-        let rotation = RotationService {
-            isolated_parent: parent.filter(|_| config.isolated_parent.is_some()),
-            ..parts.rotation.clone()
         };
         let health = HealthService::new(issuer.clone(), parts.agent_port.clone());
         let services = admin

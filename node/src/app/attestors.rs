@@ -10,7 +10,6 @@ use chancery_attest::signed_here::own_cas;
 use chancery_attest::x509pop::{KnownCas, OwnAuthorities, Roots, X509Pop};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::pki::Certificate;
-use chancery_issuance::authority::Issuer;
 use chancery_issuance::issue::BACKDATE_SECONDS;
 use chancery_raft_store::standing::{self, Credential};
 use chancery_server_config::{Config, X509PopConfig, X509PopRoots};
@@ -60,16 +59,16 @@ fn external_roots(config: &Config) -> anyhow::Result<Vec<Certificate>> {
 
 /// The cluster's own trust bundle and CAs, against which `x509pop` verifies SVIDs.
 struct ClusterAuthorities {
-    issuer: Issuer,
     state: StateHandle,
 }
 
 #[async_trait]
 impl OwnAuthorities for ClusterAuthorities {
     fn known(&self) -> KnownCas {
+        let directory = self.state.local();
         KnownCas {
-            roots: self.issuer.bundle().roots(),
-            own: own_cas(&self.state.local()),
+            roots: directory.unsuspected_roots(),
+            own: own_cas(&directory),
         }
     }
 
@@ -95,19 +94,13 @@ pub(super) fn exchanged_prefix(config: &Config) -> Option<String> {
 }
 
 /// The configured methods, with their background tasks started.
-pub(super) fn attestors(
-    config: &Config,
-    files: AttestorFiles,
-    issuer: &Issuer,
-    state: &StateHandle,
-) -> Attestors {
+pub(super) fn attestors(config: &Config, files: AttestorFiles, state: &StateHandle) -> Attestors {
     let mut attestors = files.built_in;
     if let Some(x509pop) = &config.node_attestors.x509pop {
         let roots = match &x509pop.roots {
             X509PopRoots::Files { .. } => Roots::External(Arc::new(files.x509pop_roots)),
             X509PopRoots::Spiffe { prefix } => Roots::Spiffe {
                 authorities: Arc::new(ClusterAuthorities {
-                    issuer: issuer.clone(),
                     state: state.clone(),
                 }),
                 prefix: prefix.clone(),

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use chancery_issuance::authority::revoke_of_former_members;
+use chancery_inspect::HolderNames;
 use chancery_issuance::authority::{
-    Driver, KeyCleanup, UpstreamTasks, keep_foreign_roots, keep_intermediates, keep_own_roots,
-    keep_server_svid, keep_upstream_bundle, report_conditions, retain_server_svids,
+    Driver, KeyCleanup, KeyCopier, UpstreamTasks, keep_foreign_roots, keep_intermediates,
+    keep_own_roots, keep_server_svid, keep_upstream_bundle, report_conditions, retain_server_svids,
 };
+use chancery_issuance::upstream::parent::Parent;
+use chancery_rotation_services::{RotationService, Settings};
 use tokio::task::JoinSet;
 
 use super::parts::Parts;
@@ -49,15 +51,21 @@ pub(super) fn spawn_authority_tasks(
     );
     tasks.spawn(driver.clone().run());
     tasks.spawn(driver.clone().keep_request());
-    tasks.spawn(revoke_of_former_members(
-        state.clone(),
-        issuance.ledger.clone(),
-    ));
+    let copier = KeyCopier {
+        state: state.clone(),
+        ca_keys: issuance.ca_keys.clone(),
+        channels: cluster.channels.clone(),
+    };
+    tasks.spawn(copier.run());
     let may_delete = parts.config.keys.deletes_expired();
     tasks.spawn(KeyCleanup::new(state.clone(), issuance.ca_keys.clone(), may_delete).run());
     let (issuer, tls) = (&issuance.issuer, &issuance.tls);
     let refresh_hint = parts.config.web.bundle.as_ref().map(|b| b.refresh_hint);
-    tasks.spawn(report_conditions(issuer.clone(), refresh_hint));
+    tasks.spawn(report_conditions(
+        issuer.clone(),
+        refresh_hint,
+        HolderNames::list,
+    ));
     tasks.spawn(keep_server_svid(
         issuer.clone(),
         state.clone(),
@@ -77,6 +85,49 @@ pub(super) fn spawn_authority_tasks(
     ));
     tasks.spawn(keep_foreign_roots(state.clone(), Arc::clone(tls)));
     driver
+}
+
+/// Takes the steps of rotations while this node leads.
+pub(super) fn spawn_rotations(
+    parts: &Parts,
+    upstream: Option<UpstreamTasks>,
+    parent: Option<Arc<Parent>>,
+    tasks: &mut JoinSet<()>,
+) -> RotationService {
+    let Parts {
+        config,
+        cluster,
+        issuance,
+        ..
+    } = parts;
+    let is_sealed = config
+        .keys
+        .files()
+        .is_some_and(|files| files.passphrase_file.is_some());
+    let rotation = RotationService {
+        state: cluster.state.clone(),
+        channels: cluster.channels.clone(),
+        issuer: issuance.issuer.clone(),
+        ca_keys: issuance.ca_keys.clone(),
+        ledger: issuance.ledger.clone(),
+        contacts: parts.reports.contacts().clone(),
+        settings: Settings {
+            refresh_hint: config.web.refresh_hint(),
+            bundle_sync_seconds: config.kubernetes.bundle_sync_seconds,
+            key_cache_seconds: config.web.key_cache_seconds(),
+            return_within: config.agents.return_within,
+            // The chart mounts it from a Secret.
+            is_passphrase_elsewhere: is_sealed && config.kubernetes.stateful_set.is_some(),
+            has_offline_ca: upstream.as_ref().is_some_and(UpstreamTasks::is_offline),
+        },
+        upstream,
+        peer_address: parts.node.plan.own.clone(),
+        isolated_parent: parent.filter(|_| config.isolated_parent.is_some()),
+        waits: Arc::clone(&parts.health.rotation_waits),
+        surveying: Arc::default(),
+    };
+    tasks.spawn(rotation.clone().run());
+    rotation
 }
 
 /// Prunes expired records, updates the ledger of SVID holders, renews the quotas of swarms,

@@ -32,7 +32,7 @@ impl KeyBackend {
         let (signer, token): (Arc<dyn Signer>, _) = match &config.keys {
             Keys::Memory => {
                 tracing::info!(
-                    "keys are in memory: this node has its own authorities and creates new ones at every start; use \
+                    "keys are in memory: they are lost when all servers have stopped, and new authorities are created then; use \
                      [keys] backend = \"pkcs11\" or \"disk\" for persistent keys"
                 );
                 (Arc::new(Metered::new(MemorySigner::new())), None)

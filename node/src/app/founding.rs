@@ -48,13 +48,14 @@ pub(super) async fn found_cluster(
     Ok(())
 }
 
-/// The configured scope. By default nodes share authorities if they can share keys.
+/// The configured scope. By default nodes share authorities if their key backend allows it.
 fn authority_scope(config: &Config) -> AuthorityScope {
-    let default = match config.keys.can_share() {
-        true => AuthorityScope::Shared,
-        false => AuthorityScope::PerNode,
-    };
-    config.issuance.authority_scope.unwrap_or(default)
+    match config.issuance.authority_scope {
+        Some(AuthorityScope::PerNode) => AuthorityScope::PerNode,
+        _ if config.keys.can_share() => AuthorityScope::Shared,
+        _ if config.keys.can_copy() => AuthorityScope::Copied,
+        _ => AuthorityScope::PerNode,
+    }
 }
 
 /// Proposes the first command until it is in the log, then notes that in the record.
@@ -136,7 +137,10 @@ fn warn_of_other_settings(state: &StateHandle, configured: &Issuance) {
              with `chancery issuance mode`"
         );
     }
-    if let Some(file) = configured.authority_scope.filter(|file| *file != scope) {
+    if let Some(file) = configured
+        .authority_scope
+        .filter(|file| file.as_str() != scope.as_str())
+    {
         tracing::warn!(
             file = file.as_str(),
             cluster = scope.as_str(),

@@ -11,7 +11,6 @@ use chancery_issuance::authority::ManualRotation;
 use chancery_issuance::upstream::Settings as Upstream;
 use chancery_platform::Platforms;
 use chancery_plugin::Plugins;
-use chancery_rotation_services::RotationService;
 use chancery_server_config::Config;
 use chancery_settings_services::SettingsService;
 use chancery_spire_services::watch::Watches;
@@ -56,7 +55,7 @@ pub(super) struct Parts {
     /// What only each node knows, for people.
     pub(super) reports: Reports,
     pub(super) settings: SettingsService,
-    pub(super) rotation: RotationService,
+    pub(super) manual_rotation: ManualRotation,
 }
 
 impl Parts {
@@ -102,22 +101,12 @@ impl Parts {
             diagnostics(&process),
         );
         Self {
-            rotation: RotationService {
-                state: state.clone(),
-                channels: channels.clone(),
-                issuer: issuance.issuer.clone(),
-                manual: ManualRotation::new(
-                    state.clone(),
-                    cluster.members.clone(),
-                    issuance.ca_keys.clone(),
-                    matches!(config.upstream, Some(Upstream::Manual(_))),
-                ),
-                ledger: issuance.ledger.clone(),
-                reports: reports.clone(),
-                refresh_hint: config.web.refresh_hint(),
-                bundle_sync_seconds: config.kubernetes.bundle_sync_seconds,
-                isolated_parent: None,
-            },
+            manual_rotation: ManualRotation::new(
+                state.clone(),
+                cluster.members.clone(),
+                issuance.ca_keys.clone(),
+                matches!(config.upstream, Some(Upstream::Manual(_))),
+            ),
             settings: SettingsService {
                 state: state.clone(),
                 channels: channels.clone(),

@@ -9,6 +9,7 @@ use chancery_api::chancery::inspect::v1::inspect_peer_server::InspectPeerServer;
 use chancery_api::chancery::peer::v1::agents_server::AgentsServer;
 use chancery_api::chancery::peer::v1::bootstrap_server::BootstrapServer;
 use chancery_api::chancery::peer::v1::custody_server::CustodyServer;
+use chancery_api::chancery::rotation::v1::key_copies_server::KeyCopiesServer;
 use chancery_api::chancery::rotation::v1::rotation_peer_server::RotationPeerServer;
 use chancery_api::chancery::settings::v1::settings_peer_server::SettingsPeerServer;
 use chancery_api::chancery::swarm::v1::swarm_peer_server::SwarmPeerServer;
@@ -17,7 +18,7 @@ use chancery_cluster::formation::{self, Admission};
 use chancery_cluster::peer_port;
 use chancery_cluster::peers::MESSAGE_BYTES_MAX;
 use chancery_cluster::server::PeerServer;
-use chancery_issuance::authority::Certifier;
+use chancery_issuance::authority::{Certifier, KeyCopiesService};
 use chancery_spire_services::watch::AgentsKnown;
 use chancery_transport::{Limits, ListenError, Services, TcpPort};
 use chancery_web::acme::CertificateService;
@@ -105,9 +106,19 @@ fn services(parts: &Parts, peers: &PeerServer) -> Services {
         .with(RotationPeerServer::new(
             chancery_rotation_services::PeerService {
                 peers: peers.clone(),
-                rotation: parts.rotation.clone(),
+                state: cluster.state.clone(),
+                contacts: parts.reports.contacts().clone(),
             },
         ))
+        .with(
+            KeyCopiesServer::new(KeyCopiesService {
+                peers: peers.clone(),
+                finder: cluster.finder.clone(),
+                state: cluster.state.clone(),
+                ca_keys: issuance.ca_keys.clone(),
+            })
+            .max_decoding_message_size(KeyCopiesService::MESSAGE_BYTES_MAX),
+        )
         .with(BackupPeerServer::new(chancery_backup::PeerService {
             peers: peers.clone(),
             folder: chancery_backup::Folder::of(&parts.config.data_dir),

@@ -34,7 +34,6 @@ pub(super) fn new_authorities(config: &Config) -> AuthoritySettings {
         subject: ca_subject(&issuance.ca_subject),
         trust_domain: config.trust_domain.clone(),
         kinds: issued_kinds(config),
-        refresh_hint: config.web.refresh_hint(),
         bundle_sync_seconds: config.kubernetes.bundle_sync_seconds,
     }
 }
@@ -95,6 +94,10 @@ pub(super) fn formation_plan(config: &Config) -> anyhow::Result<Plan> {
         secret: Arc::new(secret),
         stay_learner: !config.cluster.auto_promote,
         lacks_token: !config.keys.can_share(),
+        cannot_copy_keys: match &config.keys {
+            Keys::Pkcs11(pkcs11) => pkcs11.old_files.is_none(),
+            keys => !keys.can_copy(),
+        },
     })
 }
 

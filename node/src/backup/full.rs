@@ -12,6 +12,7 @@ use chancery_backup::{Facts, RecoveryKey, WriterKey};
 use chancery_commands::ReplayFlags;
 use chancery_config::set_key;
 use chancery_issuance::authority::SERVER_SVIDS_FOLDER;
+use chancery_raft_store::model::{Authority, AuthorityStatus};
 use chancery_raft_store::snapshot::Survey;
 use chancery_server_config::{Config, Keys, named_files};
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,34 @@ pub(crate) struct NamedFile {
     pub(crate) is_public: bool,
 }
 
+/// Names the keys that sign or will sign, and that this server has not received from the others yet.
+fn missing_copies(facts: &Facts, files: &Files) -> Vec<String> {
+    let is_needed = |a: &&Authority| {
+        a.is_copied()
+            && a.has_file_key()
+            && matches!(
+                a.status(),
+                AuthorityStatus::Active | AuthorityStatus::Prepared
+            )
+    };
+    let lacks =
+        |a: &&Authority| !files.contains_key(&format!("{KEYS}{}.key", hex::encode(&a.key_id)));
+    let problem = |a: &Authority| {
+        format!(
+            "this server has not received the key of {} authority {} yet",
+            a.kind().title(),
+            a.id
+        )
+    };
+    facts
+        .authorities
+        .iter()
+        .filter(is_needed)
+        .filter(lacks)
+        .map(problem)
+        .collect()
+}
+
 /// The files of a backup in a temporary folder.
 pub(crate) struct Unpacked(TempDir);
 
@@ -101,6 +130,9 @@ impl FullBackup {
                 .filter(|(name, _)| name.ends_with(".key"));
             files.extend(keys.map(|(name, bytes)| (format!("{KEYS}{name}"), bytes)));
         }
+        manifest
+            .problems
+            .extend(missing_copies(&Facts::read(rewound(&state)?)?, &files));
         // With these, a host that was off during a rotation learns the new roots.
         let svids = read_folder(&config.data_dir.join(SERVER_SVIDS_FOLDER))?;
         files.extend(

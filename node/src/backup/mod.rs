@@ -160,6 +160,7 @@ fn restore_into(
         by,
     );
     beginning.lacks_shared_keys = extras.lacks_shared_keys;
+    beginning.keeps_own_disk = extras.files.is_empty();
     beginning.withdrawals = replay.withdrawals();
     let begun = {
         let (store, snapshots) = new_store(&staged)?;
@@ -217,6 +218,7 @@ fn beginning(
         },
         founding_peers,
         lacks_shared_keys: false,
+        keeps_own_disk: true,
         withdrawals: Vec::new(),
         lifetimes: lifetimes(&config.issuance),
     }

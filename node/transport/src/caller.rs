@@ -3,10 +3,12 @@
 //! Only this crate can create a [`Caller`], so other code cannot make one up.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use chancery_identity::id::{SpiffeId, TrustDomain};
-use chancery_identity::x509_svid::{Purpose, VerifyError, verify_chain};
+use chancery_identity::x509_svid::{Purpose, VerifyError, read_svid, verify_chain};
 use rustls::pki_types::CertificateDer;
 
 /// The client of a connection, in the extensions of each request. Cheap to clone.
@@ -71,8 +73,21 @@ pub struct CertificateCaller {
     not_before: i64,
     not_after: i64,
     chain: Vec<CertificateDer<'static>>,
-    is_ours: OnceLock<u64>,
+    key_sha256: OnceLock<Option<Vec<u8>>>,
+    is_ours: Verified,
 }
+
+/// The version of the trust bundle with which a check has last succeeded; 0 if none has.
+#[derive(Debug, Clone, Default)]
+struct Verified(Arc<AtomicU64>);
+
+impl PartialEq for Verified {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Verified {}
 
 impl LocalCaller {
     pub(crate) fn new(uid: u32, gid: u32, pid: Option<i32>) -> Self {
@@ -120,7 +135,8 @@ impl CertificateCaller {
             not_before,
             not_after,
             chain: Vec::new(),
-            is_ours: OnceLock::new(),
+            key_sha256: OnceLock::new(),
+            is_ours: Verified::default(),
         }
     }
 
@@ -161,13 +177,28 @@ impl CertificateCaller {
         &self.chain
     }
 
+    /// SHA-256 of the SubjectPublicKeyInfo of the certificate. The handshake has proved that key.
+    pub fn key_sha256(&self) -> Option<&[u8]> {
+        let hash = || {
+            Some(
+                digest(
+                    &SHA256,
+                    read_svid(self.chain.first()?).ok()?.public_key.spki_der(),
+                )
+                .as_ref()
+                .to_vec(),
+            )
+        };
+        self.key_sha256.get_or_init(hash).as_deref()
+    }
+
     /// Whether this cluster signed the certificate, according to `check`. A positive result is
-    /// cached, because a connection has many calls. It counts while `revoked`, a digest of the
-    /// revoked authorities, stays the same.
-    pub fn is_ours(&self, revoked: u64, check: impl FnOnce() -> bool) -> bool {
-        let is_ours = self.is_ours.get() == Some(&revoked) || check();
+    /// cached, because a connection has many calls. It counts while the `version` of the trust bundle stays the same.
+    pub fn is_ours(&self, version: u64, check: impl FnOnce() -> bool) -> bool {
+        let (verified, version) = (&self.is_ours.0, version.wrapping_add(1));
+        let is_ours = verified.load(Ordering::Relaxed) == version || check();
         if is_ours {
-            let _ = self.is_ours.set(revoked);
+            verified.store(version, Ordering::Relaxed);
         }
         is_ours
     }

@@ -263,10 +263,12 @@ fn split(path: &str) -> Option<(&'static str, &str, &str)> {
     })
 }
 
-/// The key of an authority of this cluster that is not revoked, and whether it is tainted.
+/// The key of an authority of this cluster that is neither revoked nor stolen, and whether it is tainted.
 pub fn own_key(directory: &Directory, kind: AuthorityKind, id: &str) -> Option<(PublicKey, bool)> {
     let mut authorities = directory.authorities_of(kind);
-    let authority = authorities.find(|a| a.id == id && a.status() != AuthorityStatus::Revoked)?;
+    let authority = authorities.find(|a| {
+        a.id == id && a.status() != AuthorityStatus::Revoked && !directory.is_stolen(a)
+    })?;
     let key = PublicKey::from_spki_der(&authority.public_key).ok()?;
     Some((key, authority.tainted))
 }

@@ -96,6 +96,7 @@ pub(super) fn sign_in(txn: &mut Txn<'_>, command: &CreateSignIn) -> Ruling {
                 created_at: now,
                 expires_at: now.saturating_add(command.ttl),
                 ended: false,
+                running_end_ms: txn.running_end_ms(command.ttl)?,
                 ..draft.clone()
             });
         }

@@ -3,7 +3,7 @@
 use aws_lc_rs::digest::{SHA256, digest};
 
 use super::confine::Confinement;
-use super::{Ruling, entry, ledger, lock, origin};
+use super::{Ruling, entry, ledger, lock, origin, rotation};
 use crate::command::{
     ActivateAgents, AgentPath, AttestAgent, CreateJoinToken, ImportBan, NoteHolders, Outcome,
     PruneAgents, PruneJoinTokens, Refusal, RenewAgent, SetAgentVersion,
@@ -63,6 +63,7 @@ pub(super) fn create_join_token(
         expires_at,
         return_within: None,
         origin: token.origin.clone(),
+        running_end_ms: txn.running_end_ms(command.ttl.into())?,
     });
     let mut outcome = Outcome {
         expires_at,
@@ -99,7 +100,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         let Some(token) = txn.join_token(&command.token_sha256)? else {
             return repeat(txn, command);
         };
-        let has_expired = token.expires_at < txn.now();
+        let has_expired = txn.time().has_ended(token.expires_at, token.running_end_ms);
         // An expired token is deleted too, as in SPIRE, unless the date has jumped and may be wrong.
         if !has_expired || txn.settled().has_passed(token.expires_at) {
             txn.remove_join_token(&token.sha256);
@@ -151,6 +152,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
             at: now,
         }),
         origin,
+        downstream_keys: Vec::new(),
     });
     note_holder(txn, command.holder.as_ref())
 }
@@ -274,6 +276,9 @@ pub(super) fn ban(txn: &mut Txn<'_>, command: &AgentPath) -> Ruling {
     let Some(mut agent) = txn.agent(&command.path)? else {
         return Ok(Err(Refusal::NotFound));
     };
+    if !agent.is_banned() {
+        rotation::note_stopped_agent(txn, &agent)?;
+    }
     agent.serial.clear();
     agent.pending.clear();
     txn.put_agent(&agent);

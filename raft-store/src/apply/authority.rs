@@ -11,7 +11,7 @@ use crate::command::{
 };
 use crate::feed::ChangeKind;
 use crate::model::{
-    Authority, AuthorityKind, AuthorityStatus, BundleAuthority, IssuanceMode, KeyIntent,
+    Authority, AuthorityKind, AuthorityStatus, BundleAuthority, Goal, IssuanceMode, KeyIntent,
 };
 use crate::store::StoreError;
 use crate::view::Txn;
@@ -163,7 +163,8 @@ pub(super) fn activate(txn: &mut Txn<'_>, command: &AuthorityName) -> Ruling {
     let mut signing = txn.authorities(command.kind)?;
     signing
         .retain(|other| other.slot == authority.slot && other.status() == AuthorityStatus::Active);
-    let in_doubt = authority.tainted || authority.upstream_tainted;
+    let is_unwanted = authority.goal() != Goal::Keep;
+    let in_doubt = authority.tainted || authority.upstream_tainted || is_unwanted;
     if in_doubt || signing.iter().any(|other| other.epoch > authority.epoch) {
         return Ok(Err(Refusal::Conflict));
     }

@@ -2,7 +2,7 @@
 
 use super::Ruling;
 use crate::command::{Outcome, Proposal, Refusal, SetClock, VoterClock};
-use crate::model::{Cluster, NodeTime};
+use crate::model::{Authority, AuthorityStatus, Cluster, NodeTime, WrongDate};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -62,7 +62,12 @@ pub(super) fn set(txn: &mut Txn<'_>, command: &SetClock) -> Ruling {
     txn.put_cluster(&cluster);
     let back_ms = txn.now_ms().saturating_sub(command.clock_ms);
     if cluster.timeline.is_some() && back_ms > AGREE_WITHIN_MS.cast_signed() {
-        correct_records(txn, command.clock_ms.div_euclid(1_000))?;
+        let now = command.clock_ms.div_euclid(1_000);
+        correct_records(txn, now)?;
+        if cluster.is_upgraded() {
+            shorten_access(txn, now)?;
+            mark_misdated(txn, now)?;
+        }
     }
     Ok(Ok(Outcome::default()))
 }
@@ -94,4 +99,66 @@ fn correct_records(txn: &mut Txn<'_>, now: i64) -> Result<(), StoreError> {
             upstream.seen_at = upstream.seen_at.min(now);
         }
     })
+}
+
+/// Invitations, tokens and sign-ins from the wrong date keep only the running time that they have left.
+fn shorten_access(txn: &mut Txn<'_>, now: i64) -> Result<(), StoreError> {
+    let running_ms = txn.time().running().0;
+    let shorten = |expires_at: &mut i64, running_end_ms: i64| {
+        let end = now.saturating_add(running_end_ms.saturating_sub(running_ms) / 1_000);
+        let is_late = running_end_ms != 0 && end < *expires_at;
+        if is_late {
+            *expires_at = end;
+        }
+        is_late
+    };
+    for mut invitation in txn.invitations()? {
+        if shorten(&mut invitation.expires_at, invitation.running_end_ms) {
+            txn.put_invitation(&invitation);
+        }
+    }
+    for mut token in txn.join_tokens()? {
+        if shorten(&mut token.expires_at, token.running_end_ms) {
+            txn.put_join_token(&token);
+        }
+    }
+    for mut token in txn.node_tokens()? {
+        if shorten(&mut token.expires_at, token.running_end_ms) {
+            txn.put_node_token(&token);
+        }
+    }
+    for mut sign_in in txn.sign_ins()? {
+        if shorten(&mut sign_in.expires_at, sign_in.running_end_ms) {
+            txn.put_sign_in(&sign_in);
+        }
+    }
+    Ok(())
+}
+
+/// Marks the authorities that could sign under the wrong date. Their credentials would outlive a later rekey. One
+/// that was itself created at that date is not valid now, and is pruned.
+fn mark_misdated(txn: &mut Txn<'_>, now: i64) -> Result<(), StoreError> {
+    let time = txn.time();
+    let wrong = WrongDate {
+        from: time.steady_since(),
+        ahead: txn.now().saturating_sub(now),
+    };
+    if wrong.ahead <= Authority::FUTURE_MAX {
+        return Ok(());
+    }
+    let wrong_since_ms = time.running().0 - (txn.now() - wrong.from).saturating_mul(1_000);
+    for mut authority in txn.all_authorities()? {
+        let has_signed = match authority.status() {
+            AuthorityStatus::Active => true,
+            AuthorityStatus::Old => authority
+                .changed
+                .is_some_and(|c| c.running_ms >= wrong_since_ms),
+            _ => false,
+        };
+        if has_signed && wrong.from < authority.expires_at && !authority.is_from_future(now) {
+            authority.wrong_date = Some(wrong);
+            txn.put_authority(&authority);
+        }
+    }
+    Ok(())
 }

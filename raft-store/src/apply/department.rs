@@ -147,6 +147,7 @@ pub(super) fn enrol(txn: &mut Txn<'_>, command: &EnrolDepartment) -> Ruling {
             department: String::new(),
             return_within: command.return_within,
             origin: super::origin::of_enrolment(command),
+            running_end_ms: txn.running_end_ms(command.ttl.into())?,
         });
         match entry::create_one(txn, &mut Confinement::default(), draft)?.refusal() {
             Refusal::None => department.enrolled.push(draft.id.to_string()),

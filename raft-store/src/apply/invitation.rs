@@ -35,6 +35,8 @@ pub(super) fn create(txn: &mut Txn<'_>, command: &CreateInvitation) -> Ruling {
     {
         new.expires_at = new.expires_at.min(sign_in.expires_at);
     }
+    new.running_end_ms = txn.running_end_ms(new.expires_at.saturating_sub(txn.now()))?;
+    new.invited_on = txn.admin_socket_of;
     let (mut beside, mut of_departments) = (0, 0);
     for other in txn.invitations()? {
         if txn.settled().has_passed(other.expires_at) {
@@ -58,7 +60,10 @@ pub(super) fn redeem(txn: &mut Txn<'_>, command: &RedeemInvitation) -> Ruling {
     let Some(mut invitation) = txn.invitation(&command.sha256)? else {
         return Ok(Err(Refusal::TokenUnknown));
     };
-    if invitation.expires_at < txn.now() {
+    if txn
+        .time()
+        .has_ended(invitation.expires_at, invitation.running_end_ms)
+    {
         return Ok(Err(Refusal::TokenExpired));
     }
     if invitation.used_for.contains(&command.used_for) {
@@ -96,6 +101,7 @@ pub(super) fn redeem(txn: &mut Txn<'_>, command: &RedeemInvitation) -> Ruling {
             .collect();
     }
     txn.put_invitation(&invitation);
+    txn.admin_socket_of = invitation.invited_on;
     execute(txn, limits, &granted)
 }
 

@@ -206,6 +206,9 @@ pub(super) fn agent(txn: &Txn<'_>, lock: &Lock) -> Result<Option<Agent>, StoreEr
 
 fn mark_agent(txn: &mut Txn<'_>, lock: &Lock, locked: bool) -> Result<(), StoreError> {
     if let Some(agent) = agent(txn, lock)? {
+        if locked && !agent.is_banned() {
+            super::rotation::note_stopped_agent(txn, &agent)?;
+        }
         txn.put_agent(&Agent { locked, ..agent });
     }
     Ok(())

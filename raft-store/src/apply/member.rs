@@ -68,7 +68,7 @@ pub(super) fn admit(txn: &mut Txn<'_>, command: &AdmitMember) -> Ruling {
         let Some(token) = txn.node_token(&command.token_sha256)? else {
             return Ok(Err(Refusal::TokenUnknown));
         };
-        let has_expired = token.expires_at < txn.now();
+        let has_expired = txn.time().has_ended(token.expires_at, token.running_end_ms);
         if !has_expired || txn.settled().has_passed(token.expires_at) {
             txn.remove_node_token(&token.sha256);
         }
@@ -107,6 +107,9 @@ pub(super) fn admit(txn: &mut Txn<'_>, command: &AdmitMember) -> Ruling {
         wanted: wanted.into(),
         auto_promote: !founding && promote,
         replaces,
+        arrived_ms: (cluster.is_upgraded() && !founding && !members.is_empty())
+            .then(|| txn.time().running().0),
+        invited_on: token.map_or(0, |t| t.invited_on),
         ..Member::default()
     });
     Ok(Ok(Outcome {
@@ -123,12 +126,16 @@ pub(super) fn announce(txn: &mut Txn<'_>, command: &AnnounceMember) -> Ruling {
     if command.boot < member.boot {
         return Ok(Err(Refusal::Conflict));
     }
+    member.is_disk_safe &= command.boot == member.boot;
     member.boot = command.boot;
     member.api_address.clone_from(&command.api_address);
     member.version.clone_from(&command.version);
     if !command.peer_address.is_empty() && command.peer_address != member.peer_address {
         let before = std::mem::replace(&mut member.peer_address, command.peer_address.clone());
         rename_founding_peer(txn, &before, &member.peer_address)?;
+        if txn.upgraded_cluster()?.is_some() {
+            (member.arrived_ms, member.invited_on) = (Some(txn.time().running().0), 0);
+        }
     }
     txn.put_member(&member);
     Ok(Ok(Outcome::default()))
@@ -189,6 +196,8 @@ pub(super) fn create_token(txn: &mut Txn<'_>, command: &CreateNodeToken) -> Ruli
     let expires_at = txn.now().saturating_add(command.ttl);
     txn.put_node_token(&NodeToken {
         expires_at,
+        running_end_ms: txn.running_end_ms(command.ttl)?,
+        invited_on: txn.admin_socket_of,
         ..token.clone()
     });
     Ok(Ok(Outcome {
@@ -284,6 +293,7 @@ pub(super) fn remove(txn: &mut Txn<'_>, command: &RemoveMember) -> Ruling {
     }
     txn.remove_member(&member, REMOVED_KEPT)?;
     super::authority::retire_of_removed(txn)?;
+    super::rotation::note_removal(txn, &member)?;
     Ok(Ok(Outcome::default()))
 }
 
@@ -297,5 +307,10 @@ pub(super) fn raise_feature_level(txn: &mut Txn<'_>, command: &RaiseFeatureLevel
     }
     cluster.feature_level = command.level;
     txn.put_cluster(&cluster);
+    // Older versions did not record when a member joined or moved, so it may have been just now.
+    for mut member in txn.members()? {
+        member.arrived_ms = Some(txn.time().running().0);
+        txn.put_member_quietly(&member);
+    }
     Ok(Ok(Outcome::default()))
 }

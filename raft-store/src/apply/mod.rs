@@ -27,6 +27,7 @@ pub mod member;
 mod origin;
 mod returns;
 mod revocation;
+mod rotation;
 mod scope;
 mod set;
 mod signing_request;
@@ -40,7 +41,9 @@ pub use self::agent::{hidden_token, is_hidden_token, token_of_agent};
 pub(crate) use self::authority::retire_of_removed;
 use self::confine::Confinement;
 pub use self::withdrawal::{Withdrawal, WithdrawalResult};
-use crate::command::{Command, FEATURE_LEVEL, OLDEST_LEVEL, Outcome, Principal, Proposal, Refusal};
+use crate::command::{
+    Actor, Command, FEATURE_LEVEL, OLDEST_LEVEL, Outcome, Principal, Proposal, Refusal,
+};
 use crate::feed::Change;
 use crate::model::{Cluster, ClusterTime, RunningTime};
 use crate::store::StoreError;
@@ -147,6 +150,10 @@ pub fn apply(
 
     let ruling = if allowed {
         let actor = proposal.actor.as_ref();
+        if actor.is_some_and(Actor::is_local) && txn.upgraded_cluster()?.is_some() {
+            // The leader accepts a request ID only from the member that it names.
+            txn.admin_socket_of = proposal.request.map_or(0, |request| request.node);
+        }
         run(
             &mut txn,
             actor.and_then(|actor| actor.principal.as_deref()),
@@ -223,6 +230,7 @@ fn run(txn: &mut Txn<'_>, principal: Option<&Principal>, command: &Command) -> R
     }
     let ruling = execute(txn, limits, command)?;
     txn.update_sets()?;
+    rotation::stamp_changes(txn)?;
     if matches!(
         command,
         Command::Unbind(_)
@@ -265,6 +273,12 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::ProveAuthority(c) => authority::prove(txn, c),
         Command::ActivateAuthority(c) => authority::activate(txn, c),
         Command::MarkCompromised(c) => authority::mark_compromised(txn, c),
+        Command::BeginRotation(c) => rotation::begin(txn, c),
+        Command::EndRotation(c) => rotation::end(txn, c),
+        Command::NoteTrustingHosts(c) => rotation::note_hosts(txn, c),
+        Command::NoteRemovedServer(c) => rotation::note_removed(txn, *c),
+        Command::NoteDownstreamKey(c) => rotation::note_downstream_key(txn, c),
+        Command::ReplaceAuthority(c) => rotation::replace(txn, c),
         Command::TaintAuthority(c) => authority::taint(txn, c),
         Command::RevokeAuthority(c) => authority::revoke(txn, c),
         Command::PruneAuthorities(c) => authority::prune(txn, c),

@@ -21,6 +21,9 @@ pub(super) fn set(txn: &mut Txn<'_>, command: SetAuthorityScope) -> Ruling {
     let Some(mut cluster) = txn.cluster()?.cloned() else {
         return Ok(Err(Refusal::Malformed));
     };
+    if scope == AuthorityScope::Copied && !cluster.is_upgraded() {
+        return Ok(Err(Refusal::Malformed));
+    }
     if cluster.authority_scope() == scope {
         return Ok(Ok(Outcome::default()));
     }
@@ -48,7 +51,7 @@ pub(super) fn accepts_authority(txn: &Txn<'_>, slot: &str) -> Result<bool, Store
     let own = |a: &Authority| KeyIntent::is_of_one_node(&a.slot);
     let follows = signing.iter().any(|a| a.slot == slot);
     let none_shared = !signing.is_empty() && signing.iter().all(own);
-    Ok(follows || (scope == AuthorityScope::Shared && none_shared))
+    Ok(follows || (scope != AuthorityScope::PerNode && none_shared))
 }
 
 /// Stops signing with authorities outside the scope. Prepared ones leave the bundle, and open key

@@ -102,6 +102,7 @@ fn take_over(txn: &mut Txn<'_>, reported: &BundleAuthority) -> Result<bool, Stor
         }
         let after = BundleAuthority {
             tainted: known.tainted || reported.tainted,
+            compromised: known.compromised || reported.compromised,
             // What an administrator appended before belongs to the upstream now.
             upstream: known.upstream || known.publisher.is_empty(),
             ..known.clone()
@@ -205,13 +206,16 @@ fn taint_by_root(txn: &mut Txn<'_>) -> Result<bool, StoreError> {
 fn retire_without_root(txn: &mut Txn<'_>) -> Result<bool, StoreError> {
     let mut changed = false;
     for mut own in txn.authorities(AuthorityKind::X509.into())? {
+        let has_signed = matches!(own.status(), AuthorityStatus::Active | AuthorityStatus::Old);
         if own.has_upstream_root()
-            && own.status() == AuthorityStatus::Active
+            && has_signed
+            && !own.has_lost_root
             && txn
                 .bundle_authorities_named(own.kind, &own.upstream_root)?
                 .is_empty()
         {
             own.set_status(AuthorityStatus::Old);
+            own.has_lost_root = true;
             mark_tainted(txn, own);
             changed = true;
         }

@@ -5,7 +5,7 @@ use prost::Message;
 use super::Principal;
 use crate::model::AuditCheckpoint;
 
-/// Who caused a command. `apply` reads only `principal`, so members of any version accept the rest.
+/// Who caused a command.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Actor {
     /// A SPIFFE ID, `uid:N` on the admin socket, or a word for a part of the server.
@@ -48,10 +48,15 @@ impl Actor {
 
     /// The field `caller` of audit events: as [`Actor::id`], but `local` on the admin socket.
     pub fn caller(&self) -> &str {
-        match self.id.starts_with("uid:") {
+        match self.is_local() {
             true => "local",
             false => &self.id,
         }
+    }
+
+    /// Whether it has called on the admin socket.
+    pub fn is_local(&self) -> bool {
+        self.id.starts_with("uid:")
     }
 }
 

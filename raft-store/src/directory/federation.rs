@@ -18,6 +18,8 @@ pub struct Federation {
     relationship_sequence: BTreeMap<u64, Arc<FederationRelationship>>,
     /// By their key in the table.
     authorities: BTreeMap<Vec<u8>, Arc<BundleAuthority>>,
+    /// IDs of the X.509 roots among them whose keys may be stolen, by the same key.
+    stolen_roots: BTreeMap<Vec<u8>, String>,
 }
 
 impl Federation {
@@ -54,10 +56,14 @@ impl Federation {
                 }
             }
             Table::BundleAuthorities => {
-                match value_of::<BundleAuthority>(table, value)? {
-                    Some(authority) => self.authorities.insert(key.to_vec(), Arc::new(authority)),
-                    None => self.authorities.remove(key),
-                };
+                self.authorities.remove(key);
+                self.stolen_roots.remove(key);
+                if let Some(authority) = value_of::<BundleAuthority>(table, value)? {
+                    if authority.compromised && authority.kind() == AuthorityKind::X509 {
+                        self.stolen_roots.insert(key.to_vec(), authority.id.clone());
+                    }
+                    self.authorities.insert(key.to_vec(), Arc::new(authority));
+                }
             }
             _ => {}
         }
@@ -100,6 +106,11 @@ impl Federation {
     /// order.
     pub fn authorities(&self) -> impl Iterator<Item = &Arc<BundleAuthority>> {
         self.authorities.values()
+    }
+
+    /// IDs of the X.509 roots among them whose keys may be stolen.
+    pub fn stolen_roots(&self) -> impl Iterator<Item = &String> {
+        self.stolen_roots.values()
     }
 
     /// Such authorities of one kind, in insertion order.

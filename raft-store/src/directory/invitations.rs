@@ -55,7 +55,7 @@ impl Directory {
         let of_agents =
             self.join_tokens
                 .range(from.to_vec()..)
-                .map(|(sha256, (end, department, _))| Pending {
+                .map(|(sha256, (end, department, ..))| Pending {
                     sha256,
                     kind: "join-token",
                     expires_at: *end,

@@ -45,6 +45,9 @@ pub struct SignIn {
     /// Who created its invitation.
     #[prost(string, tag = "13")]
     pub inviter: String,
+    /// The cluster's running time at which it expires even if the date goes back; 0 if unknown.
+    #[prost(int64, tag = "14")]
+    pub running_end_ms: i64,
 }
 
 impl SignIn {

@@ -76,8 +76,7 @@ pub struct Agent {
     /// The department of its join token; empty if there is none.
     #[prost(string, tag = "11")]
     pub department: String,
-    /// SHA-256 of the public key of the current SVID; empty if the agent can attest again, or an older
-    /// version issued the SVID.
+    /// SHA-256 of the public key of the current SVID; may be empty if an older version issued the SVID.
     #[prost(bytes = "vec", tag = "12")]
     pub return_key: Vec<u8>,
     /// For an enrolled node: seconds that replace `agents.return_within`.
@@ -92,6 +91,9 @@ pub struct Agent {
     /// What admitted it, if a lock can close that way. Missing if an older version admitted it.
     #[prost(message, optional, boxed, tag = "16")]
     pub origin: Option<Box<Origin>>,
+    /// SHA-256 of the public keys of the last SVIDs that it got for downstream entries from a stolen authority.
+    #[prost(bytes = "vec", repeated, tag = "17")]
+    pub downstream_keys: Vec<Vec<u8>>,
 }
 
 /// The attestation that used a join token. Its response may be lost, so the same key may repeat it.
@@ -122,6 +124,22 @@ impl Agent {
     /// Whether an agent's SVID with this serial is the current one or pending.
     pub fn may_use(&self, serial: &str) -> bool {
         self.serial == serial || self.pending.iter().any(|pending| pending.serial == serial)
+    }
+
+    /// Whether this is the key of its current SVID or of a pending one.
+    pub fn has_key(&self, key_sha256: &[u8]) -> bool {
+        self.return_key == key_sha256
+            || self
+                .pending
+                .iter()
+                .any(|svid| svid.return_key == key_sha256)
+    }
+
+    /// Whether it may hold an SVID whose key is not on record, and cannot attest again.
+    pub fn may_lack_recorded_key(&self) -> bool {
+        !self.can_reattest
+            && (self.return_key.is_empty()
+                || self.pending.iter().any(|svid| svid.unrecorded().is_some()))
     }
 
     /// Whether this key has used the agent's join token.
@@ -194,4 +212,7 @@ pub struct JoinToken {
     /// The invitation or enrolment that created it.
     #[prost(message, optional, boxed, tag = "5")]
     pub origin: Option<Box<Origin>>,
+    /// The cluster's running time at which it expires even if the date goes back; 0 if unknown.
+    #[prost(int64, tag = "6")]
+    pub running_end_ms: i64,
 }

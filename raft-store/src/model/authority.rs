@@ -2,7 +2,8 @@
 
 use prost::{Enumeration, Message};
 
-use super::{BundleAuthority, Child, ClusterTime};
+use super::{BundleAuthority, Changed, Child, ClusterTime, Goal, HostList, WrongDate};
+use crate::command::AuthorityName;
 
 /// What an authority signs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
@@ -161,11 +162,72 @@ pub struct Authority {
     /// An administrator does not wait for the downstream clusters that cannot report whether they still trust it.
     #[prost(bool, tag = "26")]
     pub downstream_waived: bool,
+    /// What a person or a rotation has decided about it.
+    #[prost(enumeration = "Goal", tag = "27")]
+    pub goal: i32,
+    /// Missing if an older version has changed it last.
+    #[prost(message, optional, tag = "28")]
+    pub changed: Option<Changed>,
+    /// It has signed under this date, so it is to be retired.
+    #[prost(message, optional, tag = "29")]
+    pub wrong_date: Option<WrongDate>,
+    /// Its upstream root has left the trust bundle.
+    #[prost(bool, tag = "30")]
+    pub has_lost_root: bool,
+    /// The hosts that may trust it although it has left the bundle. Missing until the leader has asked.
+    #[prost(message, optional, tag = "31")]
+    pub trusted_by: Option<HostList>,
 }
 
 impl Authority {
     /// Seconds by which its dates may be in the future, because the nodes' clocks differ.
-    const FUTURE_MAX: i64 = 60;
+    pub const FUTURE_MAX: i64 = 60;
+
+    /// Its name in commands.
+    pub fn name(&self) -> AuthorityName {
+        AuthorityName {
+            kind: self.kind,
+            id: self.id.clone(),
+        }
+    }
+
+    /// Differs after each change that verifiers must learn of.
+    pub fn phase(&self) -> i32 {
+        self.status | i32::from(self.tainted) << 8 | i32::from(self.has_lost_root) << 9
+    }
+
+    /// Whether its key was created in a file.
+    pub fn has_file_key(&self) -> bool {
+        self.backend == "disk"
+    }
+
+    /// Whether each member has a copy of its key, in a file or in memory.
+    pub fn is_copied(&self) -> bool {
+        self.node_id == 0 && (self.has_file_key() || self.backend == "memory")
+    }
+
+    /// Whether its key is not kept as `scope` says.
+    pub fn is_outside(&self, scope: AuthorityScope) -> bool {
+        match scope {
+            AuthorityScope::Unspecified => false,
+            AuthorityScope::Shared => self.node_id != 0 || self.is_copied(),
+            AuthorityScope::PerNode => self.node_id == 0,
+            AuthorityScope::Copied => !self.is_copied(),
+        }
+    }
+
+    /// Whether it needs a successor regardless of its age, because of a rotation, a theft or a wrong date.
+    pub fn is_to_be_replaced(&self) -> bool {
+        self.goal() != Goal::Keep || self.compromised || self.wrong_date.is_some()
+    }
+
+    /// Whether the cluster must know that every host has dropped it: it is stolen and revoked, or has lost its root.
+    pub fn must_be_dropped(&self) -> bool {
+        let is_bundle_key = !matches!(self.kind(), AuthorityKind::Wag | AuthorityKind::Access);
+        let is_revoked = self.status() == AuthorityStatus::Revoked && !self.has_upstream_root();
+        self.changed.is_some()
+            && (self.has_lost_root || self.compromised && is_revoked && is_bundle_key)
+    }
 
     /// Whether it becomes valid well after `now` (Unix seconds): one of the two dates is wrong.
     pub fn is_from_future(&self, now: i64) -> bool {
@@ -206,9 +268,10 @@ impl Authority {
         (has_dates && last.may_sign_again(now)).then_some(last)
     }
 
-    /// Whether it is old, valid at `now` (Unix seconds), and not suspected.
+    /// Whether it is old, valid at `now` (Unix seconds), not suspected, and no person has replaced it.
     pub(crate) fn may_sign_again(&self, now: i64) -> bool {
         self.status() == AuthorityStatus::Old
+            && self.goal() == Goal::Keep
             && !(self.tainted || self.upstream_tainted || self.compromised)
             && !self.is_from_future(now)
             && now < self.expires_at
@@ -379,10 +442,12 @@ impl IssuanceMode {
 pub enum AuthorityScope {
     /// Never chosen: shared if a node's keys are in a token, otherwise per node.
     Unspecified = 0,
-    /// One authority of each kind; every node signs with its key.
+    /// One authority of each kind, whose key is in a token that all nodes use.
     Shared = 1,
     /// Each node has authorities of its own.
     PerNode = 2,
+    /// One authority of each kind, of whose key each node has a copy in a file or in memory.
+    Copied = 3,
 }
 
 impl AuthorityScope {
@@ -390,12 +455,12 @@ impl AuthorityScope {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Unspecified => "",
-            Self::Shared => "shared",
+            Self::Shared | Self::Copied => "shared",
             Self::PerNode => "per-node",
         }
     }
 
-    /// The scope of this name.
+    /// The scope of this name. For `shared`, the key store decides between it and [`Self::Copied`].
     pub fn from_name(name: &str) -> Option<Self> {
         [Self::Shared, Self::PerNode]
             .into_iter()

@@ -119,6 +119,9 @@ pub struct BundleAuthority {
     /// Unix second at which it was published.
     #[prost(int64, tag = "10")]
     pub recorded_at: i64,
+    /// A root of the upstream whose key may be stolen. The upstream says so.
+    #[prost(bool, tag = "20")]
+    pub compromised: bool,
 }
 
 impl BundleAuthority {

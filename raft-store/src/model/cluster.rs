@@ -2,7 +2,7 @@
 
 use prost::{Enumeration, Message};
 
-use super::{AuditCheckpoint, AuthorityScope, IssuanceMode, Timeline, UpstreamSeen};
+use super::{AuditCheckpoint, AuthorityScope, IssuanceMode, RunningTime, Timeline, UpstreamSeen};
 
 /// A node of the cluster: a voter or a learner.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -40,6 +40,31 @@ pub struct Member {
     /// The latest checkpoints of its audit logs.
     #[prost(message, repeated, tag = "11")]
     pub audit_checkpoints: Vec<AuditCheckpoint>,
+    /// The cluster's running time when it joined or moved; missing for a founder that has not moved.
+    #[prost(int64, optional, tag = "12")]
+    pub arrived_ms: Option<i64>,
+    /// The member on whose admin socket it was invited, until it moves; otherwise 0.
+    #[prost(uint64, tag = "13")]
+    pub invited_on: u64,
+    /// An administrator has stated that its disk is destroyed.
+    #[prost(bool, tag = "14")]
+    pub is_disk_safe: bool,
+}
+
+impl Member {
+    /// Running time for which a member counts as new after it has joined or moved.
+    const NEW_FOR_MS: i64 = 7 * 86_400_000;
+
+    /// Whether a thief may have added or moved it recently, as far as the member `called` can tell.
+    pub fn needs_confirmation(&self, called: u64, now: RunningTime) -> bool {
+        let is_new = |at: i64| now.0.saturating_sub(at) < Self::NEW_FOR_MS;
+        self.arrived_ms.is_some_and(is_new) && !self.is_vouched_for_by(called)
+    }
+
+    /// Whether it was invited on the admin socket of the member `called`, and has not moved since.
+    pub fn is_vouched_for_by(&self, called: u64) -> bool {
+        called != 0 && self.invited_on == called
+    }
 }
 
 /// The role that a member is to have.
@@ -72,6 +97,12 @@ pub struct NodeToken {
     /// See [`Member::replaces`].
     #[prost(uint64, tag = "4")]
     pub replaces: u64,
+    /// The cluster's running time at which it expires even if the date goes back; 0 if unknown.
+    #[prost(int64, tag = "5")]
+    pub running_end_ms: i64,
+    /// The member on whose admin socket it or its invitation was created; otherwise 0.
+    #[prost(uint64, tag = "6")]
+    pub invited_on: u64,
 }
 
 /// State of the cluster as a whole.

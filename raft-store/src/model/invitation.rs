@@ -47,6 +47,12 @@ pub struct Invitation {
     /// SHA-256 of each join token of the enrolment that it created.
     #[prost(bytes = "vec", repeated, tag = "13")]
     pub enrolled: Vec<Vec<u8>>,
+    /// The cluster's running time at which it expires even if the date goes back; 0 if unknown.
+    #[prost(int64, tag = "14")]
+    pub running_end_ms: i64,
+    /// The member on whose admin socket it was created; otherwise 0.
+    #[prost(uint64, tag = "15")]
+    pub invited_on: u64,
 }
 
 /// Who may use an invitation.

@@ -50,6 +50,9 @@ pub struct Child {
     /// Missing if it cannot report them.
     #[prost(message, optional, tag = "10")]
     pub trusted_roots: Option<TrustedRoots>,
+    /// It and its running hosts have at least this version of the trust bundle. Missing if it cannot report that.
+    #[prost(uint64, optional, tag = "11")]
+    pub bundle_sequence: Option<u64>,
     /// The latest checkpoints of the audit logs of its members.
     #[prost(message, repeated, tag = "20")]
     pub audit_checkpoints: Vec<AuditCheckpoint>,

@@ -105,10 +105,28 @@ impl ClusterTime {
 
     /// Whether a record has certainly expired. A jump from before its creation does not delay that.
     pub fn has_outlived(self, created_at: i64, expires_at: i64) -> bool {
-        let steady_since = self.steady_since_ms.div_euclid(1_000);
+        let steady_since = self.steady_since();
         let has_lived_steadily = (steady_since..=expires_at).contains(&created_at);
         self.settled().has_passed(expires_at)
             || has_lived_steadily && expires_at < self.unix_seconds()
+    }
+
+    /// Whether this Unix second is over, and not only by a jump of the date.
+    pub fn is_over(self, date: i64) -> bool {
+        let steady_since = self.steady_since();
+        date <= self.settled().unix_seconds()
+            || (steady_since < date && date <= self.unix_seconds())
+    }
+
+    /// Whether something has expired by its date or by running time. A `running_end_ms` of 0 is unknown.
+    pub fn has_ended(self, expires_at: i64, running_end_ms: i64) -> bool {
+        expires_at < self.unix_seconds()
+            || (1..self.running.0.saturating_sub(1_000)).contains(&running_end_ms)
+    }
+
+    /// The date of the last jump or step back, in Unix seconds.
+    pub fn steady_since(self) -> i64 {
+        self.steady_since_ms.div_euclid(1_000)
     }
 
     /// Whether running time shows that the date has neither jumped nor gone back for so many seconds.

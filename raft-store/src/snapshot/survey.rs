@@ -204,6 +204,8 @@ fn check_row(header: &Header, table: Table, key: &[u8], value: &[u8]) -> Result<
             let health = message::<ChildHealth>(table, value)?;
             crate::view::parent_key(&health.path, Some(&health.cluster_id)) == key
         }
+        Table::Rotations => message::<crate::model::Rotations>(table, value)
+            .map(|_| key == crate::view::ROTATIONS_KEY)?,
         Table::Estate => message::<Estate>(table, value).map(|_| key == crate::view::ESTATE_KEY)?,
         Table::Sets => message::<crate::model::Set>(table, value)?.name.as_bytes() == key,
         Table::SetMembers => {

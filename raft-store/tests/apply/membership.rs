@@ -45,6 +45,8 @@ fn token(byte: u8, replaces: u64) -> Command {
             expires_at: 0,
             auto_promote: true,
             replaces,
+            invited_on: 0,
+            running_end_ms: 0,
         }),
         ttl: 60,
     })
@@ -204,7 +206,10 @@ fn who_leaves_is_forgotten_all_but_the_key_and_does_not_come_back() {
     let remove = |node_id| Command::RemoveMember(RemoveMember { node_id });
     assert_eq!(world.refused(remove(1)), Refusal::Conflict, "it stays");
     world.ok(remove(3));
-    assert_eq!(world.changes, [ChangeKind::MemberRemoved(3)]);
+    assert_eq!(
+        world.changes,
+        [ChangeKind::MemberRemoved(3), ChangeKind::RotationChanged]
+    );
     assert_eq!(world.refused(remove(3)), Refusal::NotFound);
     assert_eq!(world.of(Table::RemovedMembers), 1);
     let again = world.ok(Command::AdmitMember(AdmitMember {

@@ -23,6 +23,7 @@ mod pruning;
 mod reach;
 mod retries;
 mod returns;
+mod rotations;
 mod scope;
 mod sets;
 mod standing;
@@ -202,6 +203,7 @@ fn token(sha256: u8, ttl: i32) -> CreateJoinToken {
             sha256: vec![sha256; 32],
             expires_at: 0,
             origin: None,
+            running_end_ms: 0,
         }),
         ttl,
         alias: None,

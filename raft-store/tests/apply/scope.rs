@@ -90,7 +90,7 @@ fn authority_scope_initially_is_the_founders() {
         world.refused(set(AuthorityScope::Unspecified)),
         Refusal::Malformed
     );
-    let unknown = Command::SetAuthorityScope(SetAuthorityScope { scope: 3 });
+    let unknown = Command::SetAuthorityScope(SetAuthorityScope { scope: 4 });
     assert_eq!(world.refused(unknown), Refusal::Malformed);
 
     let mut world = World::empty();

@@ -334,7 +334,7 @@ fn cluster_command() -> impl Strategy<Value = Command> {
         }),
         2 => (1u8..3, any::<bool>(), 0u64..4, 0i64..4).prop_map(|(token, auto_promote, replaces, ttl)| {
             Command::CreateNodeToken(CreateNodeToken {
-                token: Some(NodeToken { sha256: vec![token; 32], expires_at: 0, auto_promote, replaces }),
+                token: Some(NodeToken { sha256: vec![token; 32], expires_at: 0, auto_promote, replaces, invited_on: 0, running_end_ms: 0, }),
                 ttl,
             })
         }),

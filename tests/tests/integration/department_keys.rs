@@ -8,7 +8,7 @@ fn rotate_in_isolated_department_succeeds_only_with_the_parent() -> anyhow::Resu
 }
 
 #[test]
-fn status_after_interrupted_rotation_keeps_the_downstream_flag() -> anyhow::Result<()> {
+fn rotate_downstream_interrupted_still_revokes_the_published_key() -> anyhow::Result<()> {
     run("department_keys.sh", "interrupted_rotation")
 }
 

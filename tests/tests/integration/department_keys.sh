@@ -39,10 +39,9 @@ interrupted_rotation() {
     stolen=$(jwt_key)
     stop 2
     refuses 'may still be trusted' at 1 rotate -compromised -downstream "$server" -kind jwt -wait 0s
-    eventually prints "continue with .chancery rotate -compromised -downstream $server" at 1 cluster status -output json
-    read -ra words < <(grep -o 'rotate -compromised -downstream[^`]*' out)
-    at 1 "${words[@]}"
-    lacks "$stolen" at 1 bundle show -format spiffe
+    stop 1; start 1
+    # Nobody has to repeat the command.
+    eventually lacks "$stolen" at 1 bundle show -format spiffe
 }
 
 second_enrolment() {

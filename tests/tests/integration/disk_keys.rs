@@ -73,9 +73,10 @@ fn refused(cluster: &mut Cluster, id: &str, file: &Path, why: &str) -> anyhow::R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn disk_keys_after_restart_keep_active_authorities() -> anyhow::Result<()> {
+async fn disk_keys_per_node_after_restart_keep_active_authorities() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&Options {
         keys: "disk",
+        extra: "\n[issuance]\nauthority_scope = 'per-node'\n",
         ..Options::default()
     })?;
     let nodes = cluster.nodes().to_vec();

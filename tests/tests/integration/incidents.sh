@@ -106,6 +106,7 @@ bundles() {
 }
 
 missing() {
+    echo 'issuance.authority_scope = "per-node"' >>extra
     first; two_more
     at 1 invite admin alice | as alice login -invitation
     eventually verifies 3 payroll
@@ -114,7 +115,7 @@ missing() {
     refuses 'cannot reach' as alice localauthority x509 prepare -server "127.0.0.1:$((PORT + 9))"
     eventually prints "$spare" at 1 rotate -compromised -dryRun
     refuses 'not the ID' at 1 rotate -compromised -resume 1-2-3
-    eventually refuses 'node 3: it does not answer' at 1 rotate -compromised -wait 8s
+    eventually refuses 'node 3 does not answer' as alice rotate -compromised -confirmServer 1 -confirmServer 2 -confirmServer 3 -wait 8s
     grep -q 'may still be trusted' out
     id=$(grep -om1 -- '-resume [^ ]*' out | cut -d ' ' -f 2)
 
@@ -126,7 +127,8 @@ missing() {
     lacks "$spare" at 1 localauthority x509 show
     roots 1 3
     prints 'authority .* by invited:alice' at 1 audit search -log admin -actor invited:alice
-    lacks prepared at 2 rotate -compromised -resume "$id"
+    prints "old keys are revoked" at 2 rotate -compromised -resume "$id"
+    roots 1 3
 }
 
 nested() {
@@ -136,7 +138,7 @@ nested() {
     refuses 'upstream CA has certified the old key' at 2 rotate -compromised
     grep -q '^jwt: done' out
     stop 2
-    eventually refuses 'not confirmed by department shop' at 1 rotate -kind x509 -wait 5s
+    eventually refuses 'not confirmed the new root: department shop' at 1 rotate -kind x509 -wait 5s
     as_printed -output json | grep '"done":true'
     roots 1 2
     start 2

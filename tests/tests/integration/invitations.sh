@@ -186,6 +186,7 @@ restore() {
 }
 
 roots_of_members() {
+    echo 'issuance.authority_scope = "per-node"' >>extra
     printf 'issuance.stale_issuance_limit = "10s"\nfederation.bundle_endpoint = { address = "127.0.0.1:%s", refresh_hint = "20s" }\n' "$PORT" >>extra
     first
     sed -i /federation/d extra

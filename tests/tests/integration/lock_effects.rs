@@ -18,6 +18,6 @@ fn rotate_compromised_does_not_wait_for_an_evicted_host() -> anyhow::Result<()> 
 }
 
 #[test]
-fn rotate_compromised_names_sign_ins_and_keeps_the_root_out() -> anyhow::Result<()> {
+fn rotate_compromised_ends_sign_ins_and_keeps_the_root_out() -> anyhow::Result<()> {
     run("lock_effects.sh", "after_rotation")
 }

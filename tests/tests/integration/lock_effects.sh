@@ -55,7 +55,7 @@ published_keys() {
     start 2
     server=$S/chancery/departments/shop
     stolen=$(at 2 localauthority jwt show | awk '/Authority ID/ && !found++ { print $3 }')
-    prints "$stolen.*-downstream $server" at 1 rotate -compromised -dryRun
+    prints "would revoke the published keys $stolen" at 1 rotate -compromised -dryRun
     prints "$stolen.*-downstream $server" at 1 department suspend shop
     at 1 department resume shop
     prints "chancery rotate -compromised -downstream $server" try_lock -host department:shop
@@ -69,7 +69,7 @@ published_keys() {
     # The department misses the taint, so it tries to publish the key again.
     stop 2
     prints "$stolen" key_ids 1
-    at 1 rotate -compromised -downstream "$server" -kind jwt
+    prints 'not confirmed.*department shop' at 1 rotate -compromised -downstream "$server" -kind jwt -force
     launch 2
     eventually prints key_revoked_upstream at 2 cluster status
     lacks "$stolen" key_ids 1
@@ -87,14 +87,13 @@ after_rotation() {
     first
     host 1 web-1 ''
     at 1 invite admin alice | as alice login -invitation
-    prints 'sign-ins outlast this rotation.*signin list' at 1 rotate -compromised -dryRun
+    prints 'all 1 sign-ins end.*signin list' at 1 rotate -compromised -dryRun
     lacks alice at 1 rotate -compromised -dryRun
-    at 1 lock -person alice -reason stolen
-    lacks 'sign-ins outlast' at 1 rotate -compromised -dryRun
     at 1 bundle show >stolen.pem
     stop web-1
     at 1 lock -host web-1 -reason stolen
     prints 'old keys are revoked' at 1 rotate -compromised -kind x509 -wait 90s
+    refuses 'sign in again|has ended' as alice entry count
     refuses 'was revoked by .rotate -compromised' at 1 bundle append -path stolen.pem
     roots 1 1
 }

@@ -40,7 +40,7 @@ department() {
 
     prints 'chancery invite department shop' set_up 2 init -restore backups/*.age -recoveryKeyFile chancery.recovery-key
     launch 2
-    eventually refuses rotation_failing at 2 status -check
+    eventually refuses upstream_failing at 2 status -check
     at 1 invite department shop | chancery join -dir 2
     at 2 agent allow-returns
     at 2 entry create -parentID "$S/shop/till" -spiffeID "$S/shop/later" -selector "unix:uid:$UID"

@@ -76,6 +76,7 @@ mod regions;
 mod released;
 mod revoked_roots;
 mod rolling_restart;
+mod rotations;
 mod runbooks;
 mod samples;
 mod scenario;

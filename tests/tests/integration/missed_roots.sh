@@ -30,9 +30,9 @@ compromised() {
     at 1 backup save -file before.backup
     refuses 'may still be trusted' at 1 rotate -compromised -wait 1s
     stop 1; start 1
-    eventually refuses 'a compromised authority still signs' at 1 cluster status -check
-    read -ra resume < <(grep -om1 'rotate -compromised -kind x509 -kind jwt -resume [-0-9a-f]*' out)
-    prints mark_compromised at 1 audit search -log admin -output json
+    read -ra resume < <(grep -om1 'rotate -compromised -resume [-0-9a-f]*' out)
+    eventually refuses 'a compromised authority' at 1 cluster status -check
+    prints begin_rotation at 1 audit search -log admin -output json
 
     # This host starts when the server has left the old root, and the rotation waits for its holders.
     eventually refuses "these hold .*$S/early" at 1 "${resume[@]}" -wait 1s
@@ -42,10 +42,11 @@ compromised() {
     refuses 'a compromised authority is still trusted' at 1 cluster status -check
 
     prints "stolen root until they connect: $S/later?, $S/later?\$" at 1 "${resume[@]}" -force -wait 1s
-    eventually lacks compromised at 1 cluster status
     stop 1; start 1
+    eventually prints "may still trust it: $S/later?, $S/later?" at 1 cluster status
     run_agent late
     eventually serves late
+    eventually prints "may still trust it: $S/later([^,]|\$)" at 1 cluster status
     roots 1 1
 
     # With the SVID below the new root, hosts would fetch the stolen root from the older backup.

@@ -36,7 +36,7 @@ shared() {
     start 1
     roots 1 1
     eventually refuses 'CA keys in files still sign' at 1 status -check
-    refuses 'node 1 still signs with a key in a file' at 1 rotate -revokeFileKeys
+    refuses 'still signs with a key in a file' at 1 rotate -revokeFileKeys
 
     began=$SECONDS
     at 1 localauthority migrate shared
@@ -46,7 +46,7 @@ shared() {
     stop 1; start 1
     prints "in an HSM; trusted CAs with keys from files: $old\$" at 1 status
     eventually refuses 'rotate -revokeFileKeys' at 1 status -check
-    refuses "may not have the new root.*$S/asleep" at 1 rotate -revokeFileKeys -kind x509
+    refuses "the new root.*$S/asleep" at 1 rotate -revokeFileKeys -kind x509 -wait 3s
     run_agent asleep
     eventually serves asleep
 
@@ -54,7 +54,7 @@ shared() {
     roots 1 1
     [ "$(active)" = "$new" ]
     eventually lacks 'from files' at 1 status
-    lacks mark_compromised at 1 audit search -log admin -output json
+    lacks '"reason":"compromised"' at 1 audit search -log admin -output json
     remove_key_files
     stop 1; start 1
     eventually serves asleep

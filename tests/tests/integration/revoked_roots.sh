@@ -53,12 +53,9 @@ stopped_department() {
     stop 2
     prints 'have not confirmed that they dropped the stolen root: department shop' at 1 rotate -compromised -kind x509 -force -wait 1s
     stop 1; start 1
-    eventually refuses "may still trust it: $S/chancery/departments/shop" at 1 cluster status -check
-    read -ra resume < <(grep -om1 'rotate -compromised -kind x509 -resume [-0-9a-f]*' out)
-    refuses 'have not confirmed that they dropped' at 1 "${resume[@]}" -wait 1s
+    eventually refuses 'may still trust it: department shop' at 1 cluster status -check
     start 2
-    prints 'old keys are revoked' at 1 "${resume[@]}"
-    server_refuses_forged 2
+    eventually server_refuses_forged 2
     eventually workload_refuses_forged
     eventually workload_is_accepted
     eventually lacks authority_compromised at 1 cluster status -output json

@@ -62,7 +62,7 @@ hosts_stay_out() { # the check for the stolen SVIDs of administrators
         : >"$copy.log"
         run_agent "$copy"
     done
-    refuses 'lock' chancery-agent join -dir web-again <web-1/user-data
+    refuses 'lock|was revoked' chancery-agent join -dir web-again <web-1/user-data
     for copy in "${COPIES[@]}"; do eventually has_answer "$copy"; is_not_served "$copy"; done
     for copy in web-1 db-1; do "$1" "$copy/deploy"; done
     [ -z "$(agent_ids | comm -13 known -)" ]
@@ -101,7 +101,6 @@ hosts() {
 
     # Only the locks have kept the copies out.
     for id in $victims; do follow a-stolen-host 'A false alarm' "s|web-1|$id|"; done
-    invited_host web-again <web-1/user-data
     eventually is_served db-renewed
 }
 
@@ -116,7 +115,7 @@ is_trusted_signer() { sign_at "$1" "$2" && accepted "$2/svid.pem" && validate we
 refusals() {
     case $1 in
     kept) grep -c 'identity at the parent.*the upstream CA refused' 2.log ;;
-    wiped) grep -c 'admits no new hosts' 1.log ;;
+    wiped) grep -cE 'admits no new hosts|join token does not exist' 1.log ;;
     esac || true
 }
 has_more_refusals() { [ "$(refusals "$1")" -gt "$2" ]; }
@@ -170,7 +169,7 @@ department_server() {
     is_untrusted stolen/svid.pem
     eventually refuses 'key' validate web-1 "$(<stolen/token)"
     server_stays_out
-    refuses 'no X.509 authority can sign' is_trusted_signer 2 later
+    refuses 'unable to get local issuer' is_trusted_signer 2 later
     for n in 3 4; do eventually is_trusted_signer "$n" honest; done
 }
 

@@ -146,8 +146,8 @@ async fn node_clock_year_ahead_keeps_its_authorities() -> anyhow::Result<()> {
         ensure!(shown["active"].is_object(), "{shown}");
         Ok(["active", "prepared", "old"].map(|status| shown[status].clone()))
     };
-    let before = [show("x509")?, show("jwt")?];
-    // With keys on disk, each node rotates its own authorities. To this clock they have expired.
+    let mut before = [show("x509")?, show("jwt")?];
+    // To this clock the authorities have expired.
     clocks.set(wrong, 365 * 24 * HOUR_MS)?;
     eventually("a plan with the wrong clock", LIMIT, || async {
         let log = std::fs::read_to_string(&wrong.log)?;
@@ -160,8 +160,10 @@ async fn node_clock_year_ahead_keeps_its_authorities() -> anyhow::Result<()> {
     ensure!(error.contains("code = Unavailable"), "{error}");
     ensure!(error.contains("ahead of those of the majority"), "{error}");
     // Each change of an authority makes every node plan again.
-    for kind in ["x509", "jwt"] {
-        cluster.authority(cluster.node(&leader)?, kind, "prepare", "")?;
+    for (kind, before) in ["x509", "jwt"].into_iter().zip(&mut before) {
+        let prepared =
+            cluster.json(cluster.node(&leader)?, &["localauthority", kind, "prepare"])?;
+        before[1] = prepared["prepared_authority"].clone();
     }
     clocks.set(wrong, 0)?;
     until_issuing(&cluster, wrong, None).await?;
@@ -418,7 +420,8 @@ async fn rotate_after_the_date_has_jumped_ahead_warns() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rotate_compromised_after_a_jump_stops_for_spire_agents() -> anyhow::Result<()> {
+async fn rotate_compromised_after_a_jump_removes_the_old_root_only_if_forced() -> anyhow::Result<()>
+{
     let (clocks, cluster) = Clocks::of(1)?;
     let node = &cluster.nodes()[0];
     let token = cluster.token(node).await?;
@@ -436,11 +439,11 @@ async fn rotate_compromised_after_a_jump_stops_for_spire_agents() -> anyhow::Res
     let stopped = run("rotate -compromised -kind x509")?;
 
     ensure!(
-        !stopped.status.success() && text(&stopped).contains("only look expired"),
+        !stopped.status.success() && text(&stopped).contains("removed only with -force"),
         "{}",
         text(&stopped)
     );
-    ensure!(text(&run("bundle show")?) == bundle);
+    ensure!(text(&run("bundle show")?).contains(&bundle));
     let forced = run("rotate -compromised -kind x509 -force -wait 15s")?;
     ensure!(forced.status.success(), "{}", text(&forced));
     Ok(())

@@ -138,6 +138,27 @@ impl UnknownFields {
     }
 }
 
+/// Asks a question on standard error, and reads one line. Anything but yes is no.
+///
+/// # Errors
+/// The question cannot be printed.
+pub fn confirms(question: &str, host: &mut Host<'_>) -> Result<bool, CliError> {
+    const ANSWER_BYTES_MAX: u64 = 64;
+    host.err(&format!("{question} [y/N] "))?;
+    let (mut answer, mut byte) = (Vec::new(), [0]);
+    let mut stdin = (&mut *host.stdin).take(ANSWER_BYTES_MAX);
+    while stdin.read_exact(&mut byte).is_ok() && byte != *b"\n" {
+        answer.extend(byte);
+    }
+    if byte != *b"\n" {
+        host.err("\n")?;
+    }
+    Ok(matches!(
+        answer.trim_ascii().to_ascii_lowercase().as_slice(),
+        b"y" | b"yes"
+    ))
+}
+
 /// Prints warnings to standard error.
 ///
 /// # Errors

@@ -23,7 +23,7 @@ const ATTEMPTS_MAX: usize = 4;
 const BACKUP: &str = "/chancery.backup.v1.Backup/Save";
 
 /// Methods whose names begin with one of these change nothing.
-const READS: [&str; 6] = ["Get", "List", "Count", "Read", "Check", "Status"];
+const READS: [&str; 7] = ["Get", "Preview", "List", "Count", "Read", "Check", "Status"];
 
 /// Writes that the API defines as safe to repeat.
 const IDEMPOTENT: [&str; 3] = [

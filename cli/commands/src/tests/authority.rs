@@ -650,12 +650,12 @@ fn localauthority_migrate_prints_scope_and_steps_left() {
             "per-node",
             &[
                 missing,
-                "JWT: agents learn of the new authority for 9 s more",
+                "JWT: verifiers have yet to learn of the new authority",
             ],
         ),
         status(
             "per-node",
-            &["JWT: agents learn of the new authority for 8 s more"],
+            &["JWT: verifiers have yet to learn of the new authority"],
         ),
         status("per-node", &[]),
         set("", "shared"),
@@ -679,11 +679,11 @@ fn localauthority_migrate_prints_scope_and_steps_left() {
         done.out,
         "Authorities were shared and are to be per-node.\n\
          Done: every node signs with authorities of its own.\n\
-         What signed before stays in the trust bundle until it ends, unless it is tainted and revoked.\n"
+         Old keys from files leave the trust bundle once nobody needs them. Others stay until they expire, or until `chancery rotate -retire`.\n"
     );
     assert_eq!(
         done.err,
-        format!("{missing}\nJWT: agents learn of the new authority for 9 s more\n")
+        format!("{missing}\nJWT: verifiers have yet to learn of the new authority\n")
     );
     assert_eq!(
         run("shared -wait 0").out,

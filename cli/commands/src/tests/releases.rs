@@ -39,7 +39,7 @@ fn command_too_old_server_fails_after_its_first_read_and_before_a_write() {
     let discovery = Answer::ok(DISCOVERY, &GetDiscoveryResponse::default());
     let no_discovery = Answer::refusal(DISCOVERY, 12, "unknown service");
     let host = Answer::ok("/chancery.inspect.v1.Inspect/GetHost", &Host::default());
-    let plan = Answer::ok("/chancery.rotation.v1.Rotation/GetPlan", &Plan::default());
+    let plan = Answer::ok("/chancery.rotation.v1.Rotation/Preview", &Plan::default());
     let differences = Answer::ok(
         "/chancery.set.v1.Sets/GetDifferences",
         &GetDifferencesResponse::default(),

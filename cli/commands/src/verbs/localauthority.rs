@@ -67,7 +67,7 @@ pub(crate) enum Kind {
     Access(Verb),
     /// Shows or sets whether servers share authorities or have their own
     ///
-    /// shared: all servers sign with the same keys, in a token that each of them can use. per-node:
+    /// shared: all servers sign with the same keys, in files or in one token of an HSM. per-node:
     /// each server has its own keys, in the backend that its [keys] names. The old authorities sign
     /// until the new ones have taken over, so no identity is lost, and the change can be reverted
     /// at any time. The command waits and reports progress; the change also continues without it.

@@ -365,9 +365,25 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "`chancery rotate -compromised` has begun, and keys that may be stolen are still trusted here or in a downstream cluster."
-          description: "Unless the rotation is still running, continue it with the command in the cause. Reconnect the downstream clusters that the cause names."
+          summary: "`chancery rotate -compromised` has begun, and keys that may be stolen are still trusted here, by a host or in a downstream cluster."
+          description: "The rotation continues by itself, and `chancery status` shows what it waits for. Reconnect the hosts and clusters that the cause names, or remove them."
           runbook_url: docs/runbooks/a-stolen-ca-key.md#if-it-does-not-finish
+      - alert: ChanceryRotationWaiting
+        expr: max by (job) (chancery_condition{name="rotation_waiting"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A rotation has waited for a host, a downstream cluster, a server or an administrator for over a minute, or a scheduled key will soon sign although they have not confirmed it."
+          description: "Start or remove those that the cause names. To continue without them, repeat `chancery rotate` with `-force`."
+          runbook_url: docs/runbooks/rotate-an-authority.md#if-it-waits
+      - alert: ChanceryCaKeyMissing
+        expr: max by (job) (chancery_condition{name="ca_key_missing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The servers share CA keys in files, and this server has not received one of them. It cannot sign with that key, and its full backups are incomplete."
+          description: "It asks the other servers by itself. Check that they run, and that they can reach this server's peer address."
+          runbook_url: docs/concepts/authorities.md#keys-in-files
       - alert: ChanceryFileKeysTrusted
         expr: max by (job) (chancery_condition{name="file_keys_trusted"}) == 1
         for: 5m
@@ -541,7 +557,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A new server, or the first shared authority after a move to an HSM, does not sign until federation partners and kubelets can have fetched its root."
+          summary: "A new server with authorities of its own does not sign until federation partners, OIDC verifiers and kubelets can have fetched its keys."
           description: "Wait; nothing needs repair. If no other authority can sign, the new one starts signing at once."
           runbook_url: docs/concepts/authorities.md#federation-partners
       - alert: ChancerySwarmPrefixOverlap

@@ -54,9 +54,17 @@ kinds! {
         remedy: "Check the named server's access to the HSM. The leader creates shared keys; if it cannot, run `chancery cluster transfer-leader`.",
         runbook: "runbooks/hsm.md#if-a-rotation-fails-or-stalls";
     AUTHORITY_COMPROMISED: "authority_compromised", Critical,
-        meaning: "`chancery rotate -compromised` has begun, and keys that may be stolen are still trusted here or in a downstream cluster.",
-        remedy: "Unless the rotation is still running, continue it with the command in the cause. Reconnect the downstream clusters that the cause names.",
+        meaning: "`chancery rotate -compromised` has begun, and keys that may be stolen are still trusted here, by a host or in a downstream cluster.",
+        remedy: "The rotation continues by itself, and `chancery status` shows what it waits for. Reconnect the hosts and clusters that the cause names, or remove them.",
         runbook: "runbooks/a-stolen-ca-key.md#if-it-does-not-finish";
+    ROTATION_WAITING: "rotation_waiting", Warning,
+        meaning: "A rotation has waited for a host, a downstream cluster, a server or an administrator for over a minute, or a scheduled key will soon sign although they have not confirmed it.",
+        remedy: "Start or remove those that the cause names. To continue without them, repeat `chancery rotate` with `-force`.",
+        runbook: "runbooks/rotate-an-authority.md#if-it-waits";
+    CA_KEY_MISSING: "ca_key_missing", Warning,
+        meaning: "The servers share CA keys in files, and this server has not received one of them. It cannot sign with that key, and its full backups are incomplete.",
+        remedy: "It asks the other servers by itself. Check that they run, and that they can reach this server's peer address.",
+        runbook: "concepts/authorities.md#keys-in-files";
     FILE_KEYS_TRUSTED: "file_keys_trusted", Warning,
         meaning: "The server uses an HSM, but authorities whose keys were in files are still trusted. Anyone with a copy of those files and their passphrase can sign.",
         remedy: "Finish the move to the HSM as the cause says. Keep `[keys.disk]` in the configuration until then.",
@@ -142,7 +150,7 @@ kinds! {
         remedy: "Retire downstream clusters that are gone. In the others, raise `issuance.ca_ttl` or let the servers share authorities.",
         runbook: "reference/nested.md#jwt-keys-of-downstream-servers";
     ROOT_WAITS_FOR_PARTNERS: "root_waits_for_partners", Warning,
-        meaning: "A new server, or the first shared authority after a move to an HSM, does not sign until federation partners and kubelets can have fetched its root.",
+        meaning: "A new server with authorities of its own does not sign until federation partners, OIDC verifiers and kubelets can have fetched its keys.",
         remedy: "Wait; nothing needs repair. If no other authority can sign, the new one starts signing at once.",
         runbook: "concepts/authorities.md#federation-partners";
 }

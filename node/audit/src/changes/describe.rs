@@ -11,7 +11,7 @@ use chancery_raft_store::model::{
     Cluster, DownstreamCa, EndpointProfile, Entry, FederatedBundle, FederationRelationship,
     JoinToken, KeyIntent, Member, NodeToken, Revocation, Selector, Set, Swarm, TokenLogin,
 };
-use chancery_raft_store::model::{Invitation, Invited, Lock, LockKind};
+use chancery_raft_store::model::{Goal, Invitation, Invited, Lock, LockKind, Rotations};
 use chancery_raft_store::view::Table;
 use prost::Message;
 use serde::Serialize;
@@ -90,6 +90,7 @@ impl Describer {
             Table::Revocations => of("revocation", row, |r| self.revocation(r)),
             Table::Departments => of("department", row, |d| department(&self.root, d)),
             Table::Estate => of("estate", row, |found| estate(&self.root, found)),
+            Table::Rotations => of("rotation", row, rotation),
             Table::Bindings => of("role_binding", row, binding),
             Table::SignIns => of("sign_in", row, sign_in),
             Table::Invitations => of("invitation", row, invitation),
@@ -424,7 +425,30 @@ fn authority(authority: Authority) -> Named {
     if authority.downstream_waived {
         value["downstream_waived"] = true.into();
     }
+    if authority.goal() != Goal::Keep {
+        value["goal"] = word(authority.goal()).into();
+    }
     (authority.id, value)
+}
+
+fn rotation(all: Rotations) -> Named {
+    let exposed = all.removed.iter().filter(|server| server.keys_up_to > 0);
+    let mut value =
+        json!({"removed_servers_with_keys": Vec::from_iter(exposed.map(|server| server.node_id))});
+    if let Some(last) = &all.last {
+        value["last"] = json!({
+            "number": last.sequence,
+            "began_at": last.began_at,
+            "reason": last.reason().as_str(),
+            "retires": last.retires,
+            "authorities": Vec::from_iter(last.authorities.iter().map(|name| &name.id)),
+            "forced": last.is_forced(),
+            "confirmed_servers": Vec::from_iter(last.confirmed.iter().map(|server| server.node_id)),
+            "end": last.end().as_str(),
+            "waived": last.waived,
+        });
+    }
+    ("rotation".to_owned(), value)
 }
 
 /// A slot has a value while its key is being generated, or waits for a certificate.

@@ -5,7 +5,8 @@ use std::time::Duration;
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_api::chancery::peer::v1::bootstrap_server::Bootstrap;
 use chancery_grpc_service::grpc_service;
-use chancery_raft_store::command::{AdmitMember, Command, Refusal};
+use chancery_raft_store::command::{AdmitMember, Command, NoteRemovedServer, Refusal};
+use chancery_raft_store::model::{AuthorityScope, RemovedServer};
 use chancery_transport::{PeerConnection, PeerTls, PinPolicy, Role, proof, verify_proof};
 use tonic::{Request, Response, Status};
 
@@ -85,6 +86,8 @@ impl Bootstrap for NonMember {
     }
 }
 
+/// How long the report of a removed member waits for the latest state, and then for its write.
+const LEAVE_LIMIT: Duration = Duration::from_secs(1);
 /// Node tokens that are checked at the same time.
 const TOKENS_AT_ONCE: usize = 8;
 
@@ -252,15 +255,20 @@ impl Bootstrap for Admission {
                 asked.version, asked.feature_level
             )));
         }
-        if asked.lacks_token {
-            let directory = self.consensus.registry().read();
-            if directory.cluster().authority_scope()
-                == chancery_raft_store::model::AuthorityScope::Shared
-            {
-                directory
-                    .check_room_for_ca("a node without the HSM")
-                    .map_err(Status::failed_precondition)?;
-            }
+        let scope = self.consensus.registry().read().cluster().authority_scope();
+        if scope == AuthorityScope::Shared && asked.lacks_token {
+            let room = self
+                .consensus
+                .registry()
+                .read()
+                .check_room_for_ca("a node without the HSM");
+            room.map_err(Status::failed_precondition)?;
+        }
+        if scope == AuthorityScope::Copied && asked.cannot_copy_keys {
+            return Err(Status::failed_precondition(
+                "the servers of this cluster copy their CA keys to each other, and the joining node's key backend cannot \
+                 store them: add [keys.disk] to its configuration, or first run `chancery localauthority migrate per-node`",
+            ));
         }
         let address = &asked.peer_address;
         if by_token && asked.is_listening {
@@ -317,11 +325,35 @@ impl Bootstrap for Admission {
     ) -> Result<Response<wire::LeaveResponse>, Status> {
         let connection = connection_of(&request)?;
         let key = connection.remote_spki_sha256();
+        // The member that told the caller may be ahead of this one.
+        let _ = self.barriers.pass(LEAVE_LIMIT).await;
         let removed = self.consensus.registry().read().removed_member(key);
         let node = removed.ok_or_else(|| {
             Status::permission_denied("the calling key is not that of a removed member")
         })?;
         self.consensus.note_stopped(node);
+        let note = NoteRemovedServer {
+            node_id: node,
+            has_stopped: true,
+            is_disk_safe: request.get_ref().has_deleted_keys,
+        };
+        // Only the first report counts: whoever gets the disk later has this key too.
+        let is_first = |server: &RemovedServer| server.node_id == node && !server.has_stopped;
+        if self
+            .consensus
+            .registry()
+            .read()
+            .rotations()
+            .removed
+            .iter()
+            .any(is_first)
+        {
+            let noted = self
+                .proposer
+                .propose(Command::NoteRemovedServer(note), LEAVE_LIMIT)
+                .await;
+            noted.map_err(|error| Status::unavailable(error.to_string()))?;
+        }
         Ok(Response::new(wire::LeaveResponse {}))
     }
 }

@@ -1,6 +1,5 @@
 //! Carries out the planner's steps on this node.
 
-mod from_files;
 mod keys;
 mod new_member;
 mod offline;
@@ -10,35 +9,34 @@ mod unusable;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use chancery_base::environment::{self, Stopwatch, random};
+use chancery_base::environment::{self, Stopwatch};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_cluster::time::ClockError;
 use chancery_conditions::catalogue::authorities::ROOT_WAITS_FOR_PARTNERS;
-use chancery_hsm::{BackendKind, KeyId, KeyRef, KeyType, SignerError};
+use chancery_hsm::{BackendKind, KeyRef, KeyType, SignerError};
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::command::{
-    AuthorityName, BeginKey, Command, PruneAuthorities, RecordServerSvid, Refusal,
-    RetireAuthorities,
+    AuthorityName, Command, PruneAuthorities, Refusal, RetireAuthorities,
 };
 use chancery_raft_store::model::{
-    Authority, AuthorityKind, AuthorityScope, AuthorityStatus, SigningRequest,
+    Authority, AuthorityKind, AuthorityScope, AuthorityStatus, MemberRole,
 };
 use chancery_raft_store::{ChangeKind, Directory};
 
-pub(super) use self::keys::jwt_key_id;
 use self::report::{Problem, Report};
 use self::unusable::UnusableKeys;
+use super::ca_keys::{CaKeys, key_ref};
+use super::commands::{begin_key, needs_key};
 use super::events::{log_activated, pruned_authority};
+use super::feed::change;
 use super::intermediate::NotCertified;
 use super::key_check::KeyError;
 use super::keys::cluster_of;
 use super::plan::{self, PlanInput, Step};
 use super::upstream_tasks::{UpstreamTaskError, UpstreamTasks};
-use super::{CaKeys, change, key_ref};
 use crate::composer::Composers;
 use crate::issue::{IssueError, Subject};
-use crate::key_manager::free_label;
 use crate::upstream::UpstreamError;
 
 /// Longest interval between two plans.
@@ -63,8 +61,6 @@ pub struct AuthoritySettings {
     pub trust_domain: TrustDomain,
     /// The kinds of credentials that the cluster issues.
     pub kinds: Vec<AuthorityKind>,
-    /// Seconds within which partners fetch the bundle from this node; 0 without a bundle endpoint.
-    pub refresh_hint: u32,
     /// Seconds within which kubelets update the ConfigMaps with the bundle; 0 if there are none.
     pub bundle_sync_seconds: u32,
 }
@@ -160,10 +156,7 @@ impl Driver {
             let usable = self.ca_keys.signer().health().usable;
             let mut waiting = None;
             for step in plan::plan(&input) {
-                if let Some(cause) = self
-                    .wait_for_partners(&input, &step)
-                    .or_else(|| self.move_waits_for_partners(&input, &step))
-                {
+                if let Some(cause) = self.wait_for_partners(&input, &step) {
                     waiting = Some(cause);
                     continue;
                 }
@@ -209,6 +202,7 @@ impl Driver {
             tokio::select! {
                 _ = tokio::time::timeout(pause, change(&mut feed, plan_may_differ)) => {}
                 () = task => {}
+                () = self.ca_keys.copies_changed.notified() => {}
             }
         }
     }
@@ -255,11 +249,11 @@ impl Driver {
         });
     }
 
-    /// Ids of this node's authorities whose keys are lost: they are in a backend that it has given up, or
+    /// Ids of authorities whose keys are lost: no member has a copy, or they are this node's own and in a backend that it has given up, or
     /// are missing in a backend of this node alone or in a token that has replaced theirs. A token
     /// that is unavailable, or lists a key only at times, proves nothing.
     async fn lost(&self, authorities: &[Authority]) -> BTreeSet<String> {
-        let mut lost = BTreeSet::new();
+        let mut lost = chancery_base::lock(&self.ca_keys.lost_copies).clone();
         let signer = self.ca_keys.signer();
         let serials = signer.token_serials();
         let me = self.state.consensus().me();
@@ -312,6 +306,7 @@ impl Driver {
         let checked = consensus.checked_now_ms();
         let now = checked.unwrap_or_else(|_| clock.now_unix_ms());
         let now = now.div_euclid(1000);
+        let members = self.ca_keys.provers(&self.state);
         let directory = self.state.local();
         // Authorities and intents are of one state. Otherwise a finished key could look missing.
         let authorities = all(&directory);
@@ -320,8 +315,18 @@ impl Driver {
         let can_sign = |a: &&Authority| self.ca_keys.can_sign(a, mode, now);
         let usable = authorities.iter().filter(can_sign);
         let usable = usable.map(|a| a.id.clone()).collect();
-        let mut seen = self.members.seen_ago();
-        seen.retain(|id, _| directory.member(*id).is_some());
+        // A disabled kind signs nothing, but only a successor can take the place of its key.
+        let is_replaced = |kind| {
+            directory
+                .authorities_of(kind)
+                .any(|a| needs_key(a) && a.is_to_be_replaced())
+        };
+        let mut kinds = self.settings.kinds.clone();
+        kinds.extend(
+            AuthorityKind::ALL
+                .into_iter()
+                .filter(|kind| !self.settings.kinds.contains(kind) && is_replaced(*kind)),
+        );
         let slots =
             AuthorityKind::ALL.map(|kind| [None, Some(me)].map(|node| plan::slot(kind, node)));
         let has_parent = self
@@ -350,10 +355,13 @@ impl Driver {
             leader: consensus.is_leader(),
             scope: directory.cluster().authority_scope(),
             token: self.ca_keys.has_token(),
-            tokenless: self
-                .members
-                .without_token(self.ca_keys.signer().kind().as_str()),
-            kinds: self.settings.kinds.clone(),
+            copies: self.ca_keys.signer().kind().can_copy(),
+            is_barred: directory
+                .member(me)
+                .is_some_and(|m| m.wanted() == MemberRole::Leaving)
+                || directory.unconfirmed_members().any(|m| m.node_id == me),
+            members,
+            kinds,
             upstream: offline || self.upstream_tasks().is_some(),
             upstream_away: self
                 .upstream_tasks
@@ -369,10 +377,6 @@ impl Driver {
                 .iter()
                 .flatten()
                 .filter_map(|slot| directory.intent(slot).cloned())
-                .collect(),
-            seen: seen
-                .into_iter()
-                .map(|(id, ago)| (id, whole_seconds(ago)))
                 .collect(),
             usable,
         };
@@ -491,45 +495,10 @@ fn whole_seconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// The command that announces a key before this node creates it.
-pub(super) fn begin_key(state: &StateHandle, ca_keys: &CaKeys, slot: &str, epoch: u64) -> Command {
-    let consensus = state.consensus();
-    let mut key_label = format!("chancery/{}/{slot}/{epoch}", consensus.cluster_id());
-    if ca_keys.signer().kind().is_plugin() {
-        // The command is refused unless this state has the slot's last intent. The authority of that
-        // intent may be missing here, but no earlier one.
-        let directory = state.local();
-        let authorities = AuthorityKind::ALL.map(|kind| directory.authorities(kind));
-        let needed = authorities.iter().flatten();
-        let needed = needed.filter(|a| {
-            (a.slot == slot || (slot == SigningRequest::SLOT && a.certified_at != 0))
-                && needs_key(a)
-        });
-        let last = directory.intent(slot).map(|intent| &*intent.key_label);
-        let in_use: Vec<_> = needed.map(|a| &*a.key_label).chain(last).collect();
-        key_label = free_label(&key_label, &in_use);
-    }
-    Command::BeginKey(BeginKey {
-        slot: slot.to_owned(),
-        epoch,
-        node_id: consensus.me(),
-        key_id: random::<{ KeyId::BYTES }>().to_vec(),
-        key_label,
-    })
-}
-
 /// Whether a recorded backend is `kind`. A plugin keeps its keys when they are declared shared.
 fn is_backend(recorded: &str, kind: BackendKind) -> bool {
     let plugins = [BackendKind::Plugin, BackendKind::SharedPlugin].map(BackendKind::as_str);
     recorded == kind.as_str() || kind.is_plugin() && plugins.contains(&recorded)
-}
-
-/// Whether an authority signs now or later.
-fn needs_key(authority: &Authority) -> bool {
-    matches!(
-        authority.status(),
-        AuthorityStatus::Prepared | AuthorityStatus::Active
-    )
 }
 
 /// Logs SPIRE's message when the upstream CA has tainted the root of the authority that signs here.
@@ -560,20 +529,6 @@ fn plan_may_differ(kind: &ChangeKind) -> bool {
             | ChangeKind::IssuanceModeSet
             | ChangeKind::AuthorityScopeSet
             | ChangeKind::MemberSet(_)
+            | ChangeKind::RotationChanged
     )
-}
-
-/// Records which authority issued this node's server SVID; false if that failed.
-pub(super) async fn record_server_svid(state: &StateHandle, authority_id: &str) -> bool {
-    let command = RecordServerSvid {
-        node_id: state.consensus().me(),
-        authority_id: authority_id.to_owned(),
-    };
-    match state.propose(Command::RecordServerSvid(command)).await {
-        Ok(outcome) => outcome.accepted().is_ok(),
-        Err(error) => {
-            tracing::debug!(%error, "the server SVID's issuer is not recorded yet");
-            false
-        }
-    }
 }

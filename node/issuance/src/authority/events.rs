@@ -41,7 +41,7 @@ pub(super) fn log_prepared(authority: &Authority) {
 }
 
 /// The same for an authority that becomes active.
-pub(super) fn log_activated(state: &StateHandle, authority: &Authority) {
+pub fn log_activated(state: &StateHandle, authority: &Authority) {
     let (slot, id) = (&authority.slot, &authority.id);
     let issued_at = rfc3339(authority.issued_at);
     let expiration = rfc3339(authority.expires_at);

@@ -6,7 +6,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::{ChangeKind, Directory};
 use chancery_transport::TlsState;
 
-use super::change;
+use super::feed::change;
 
 /// Keeps the roots of the trust domains to which administrators belong in `tls`, from the next
 /// handshake after a change on. Never returns.

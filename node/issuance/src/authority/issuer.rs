@@ -24,11 +24,11 @@ use zeroize::Zeroizing;
 
 use self::tokens::TokenAuthorities;
 pub use self::tokens::{SignedToken, WagRequest};
+use super::ca_keys::{CaKeys, chain_of, key_ref};
 use super::intermediate::NotCertified;
 use super::own_bundle::OwnBundle;
 use super::server_svid::ServerSvid;
 use super::signing_ca::SigningCa;
-use super::{CaKeys, chain_of, key_ref};
 use crate::composer::Composers;
 use crate::issue::{
     CertificateRequest, Draw, IssueError, Subject, X509Authority, prepare_certificate,

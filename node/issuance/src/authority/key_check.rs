@@ -4,7 +4,7 @@ use chancery_base::environment::random;
 use chancery_hsm::{KeyRef, PublicKeyInfo, SignerError};
 use chancery_raft_store::model::Authority;
 
-use super::{CaKeys, key_ref};
+use super::ca_keys::{CaKeys, key_ref};
 
 /// Bytes that a key signs as a test.
 const TRIAL_BYTES: usize = 32;

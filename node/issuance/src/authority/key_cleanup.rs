@@ -17,8 +17,9 @@ use chancery_hsm::{KeyListing, KeyRef, SignerError};
 use chancery_raft_store::model::AuthorityKind;
 use chancery_raft_store::{ChangeKind, Directory};
 
+use super::ca_keys::CaKeys;
+use super::feed::change;
 use super::keys::{Known, LABELS, Owner, cluster_of};
-use super::{CaKeys, change};
 
 /// Interval for keys on disk or in memory, which are listed without IO.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::Instant;
 
-use super::change;
+use super::feed::change;
 
 /// How long a claim waits for another node's login.
 const OTHERS_WAIT: Duration = Duration::from_secs(2);

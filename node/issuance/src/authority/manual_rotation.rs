@@ -21,9 +21,11 @@ use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, KeyI
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 
-use super::driver::begin_key;
+use super::ca_keys::CaKeys;
+use super::commands::begin_key;
 use super::events::log_activated;
-use super::{CaKeys, nodes, plan};
+use super::plan;
+use super::plan::nodes;
 
 /// How often a waiting step checks again. Members' status changes without a change of the state.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
@@ -88,7 +90,7 @@ pub enum StepFailed {
     #[error("the state of the authority does not allow it: {0:?}")]
     Refused(Refusal),
     /// The keys are in a shared token that this node does not have.
-    #[error("nodes share the keys, in a token that this node does not have; ask another node")]
+    #[error("nodes share the keys, in a key store that this node does not use; ask another node")]
     NoToken,
     /// Only the offline CA can certify the next authority.
     #[error(
@@ -129,8 +131,6 @@ pub struct ManualRotation {
     ca_keys: CaKeys,
     has_offline_ca: bool,
     actor: Actor,
-    /// Steps wait for the members that were seen within this time.
-    seen_within: Duration,
 }
 
 impl ManualRotation {
@@ -147,7 +147,6 @@ impl ManualRotation {
             members,
             ca_keys,
             actor: Actor::automatic(),
-            seen_within: SEEN_WITHIN,
         }
     }
 
@@ -158,15 +157,6 @@ impl ManualRotation {
         Self {
             actor,
             ..self.clone()
-        }
-    }
-
-    /// The same, but no step waits for a member that is down.
-    #[must_use]
-    pub fn forced(self) -> Self {
-        Self {
-            seen_within: Duration::from_secs(5),
-            ..self
         }
     }
 
@@ -218,9 +208,17 @@ impl ManualRotation {
             .then_some(OtherKey::KeptElsewhere)
     }
 
+    fn can_create_shared(&self) -> bool {
+        let (scope, backend) = (
+            self.state.local().cluster().authority_scope(),
+            self.ca_keys.signer().kind(),
+        );
+        plan::can_create_shared(scope, backend.can_share(), backend.can_copy())
+    }
+
     /// Recently seen members, whose agreement is required.
     fn lately(&self) -> BTreeSet<u64> {
-        let seen = self.members.seen_within(self.seen_within);
+        let seen = self.members.seen_within(SEEN_WITHIN);
         let directory = self.state.local();
         seen.into_iter()
             .filter(|id| directory.member(*id).is_some())
@@ -264,7 +262,7 @@ impl ManualRotation {
         {
             return Err(StepFailed::Offline);
         }
-        if !KeyIntent::is_of_one_node(&slot) && !self.ca_keys.has_token() {
+        if !KeyIntent::is_of_one_node(&slot) && !self.can_create_shared() {
             return Err(StepFailed::NoToken);
         }
         if let Err(wrong @ (ClockError::Wrong { .. } | ClockError::Tied)) =
@@ -334,43 +332,38 @@ impl ManualRotation {
     /// [`StepFailed::NotProved`] names the members that have not.
     pub async fn activate(&self, authority: &Authority, until: Instant) -> Result<(), StepFailed> {
         let waiting_for = || {
-            let (proved, mode) = {
-                let directory = self.state.local();
-                let mode = self.ca_keys.mode(directory.cluster());
-                (directory.authorities(authority.kind()), mode)
-            };
-            let clock = self.state.consensus().clock();
-            let now = clock.now_unix_ms().div_euclid(1000);
-            let proved = proved.into_iter().find(|a| a.id == authority.id);
-            let proved = proved.map(|a| a.proved_by.clone()).unwrap_or_default();
-            let me = self.state.consensus().me();
-            let needed = if authority.node_id == 0 {
-                let mut needed = self.lately();
-                if authority.kind().signs_tokens() {
-                    // Tokens have no intermediates.
-                    let own = self.ca_keys.signer().kind().as_str();
-                    let tokenless = self.members.without_token(own);
-                    needed.retain(|id| !tokenless.contains(id));
-                }
-                needed
-            } else {
-                BTreeSet::from([me])
-            };
+            let (members, me) = (
+                self.ca_keys.provers(&self.state),
+                self.state.consensus().me(),
+            );
+            let directory = self.state.local();
+            let latest = directory
+                .authorities_of(authority.kind())
+                .find(|a| a.id == authority.id);
+            let mut missing =
+                members.missing(latest.map_or(authority, |a| a), plan::PROVERS_SEEN_WITHIN);
             // This node may have recorded its proof before it restarted.
-            let able = |id: &u64| {
-                proved.contains(id) && (*id != me || self.ca_keys.can_sign(authority, mode, now))
-            };
-            needed
-                .into_iter()
-                .filter(|id| !able(id))
-                .collect::<BTreeSet<_>>()
+            let mode = self.ca_keys.mode(directory.cluster());
+            let takes_part =
+                !(authority.kind().signs_tokens() && self.ca_keys.asks_others(authority));
+            if takes_part
+                && !self
+                    .ca_keys
+                    .can_sign(authority, mode, self.state.own_clock())
+            {
+                missing.insert(me);
+            }
+            missing
         };
         let all = self
             .watch(until, || waiting_for().is_empty().then_some(()))
             .await;
         all.ok_or_else(|| self.failed_at(waiting_for(), StepFailed::NotProved))?;
-        self.write(Command::ActivateAuthority(name(authority)))
-            .await?;
+        let command = match self.state.local().cluster().is_upgraded() {
+            true => Command::ReplaceAuthority(authority.name()),
+            false => Command::ActivateAuthority(authority.name()),
+        };
+        self.write(command).await?;
         log_activated(&self.state, authority);
         Ok(())
     }
@@ -380,7 +373,7 @@ impl ManualRotation {
     /// # Errors
     /// [`StepFailed`].
     pub async fn taint(&self, authority: &Authority) -> Result<(), StepFailed> {
-        self.write(Command::TaintAuthority(name(authority))).await
+        self.write(Command::TaintAuthority(authority.name())).await
     }
 
     /// Removes a tainted authority from the trust bundle as soon as no recently seen member serves
@@ -393,7 +386,7 @@ impl ManualRotation {
             self.none_serves(|| BTreeSet::from([authority.id.clone()]), until)
                 .await?;
         }
-        self.write(Command::RevokeAuthority(name(authority))).await
+        self.write(Command::RevokeAuthority(authority.name())).await
     }
 
     /// Taints a key of an administrator or a downstream server.
@@ -431,7 +424,7 @@ impl ManualRotation {
         let mut below = self.state.local().authorities(AuthorityKind::X509);
         below.retain(|a| a.upstream_root == id && a.status() == AuthorityStatus::Old && !a.tainted);
         for authority in &below {
-            match self.write(Command::TaintAuthority(name(authority))).await {
+            match self.write(Command::TaintAuthority(authority.name())).await {
                 // The leader was faster, or the authority has expired.
                 Ok(()) | Err(StepFailed::Refused(Refusal::AlreadyTainted | Refusal::NotFound)) => {}
                 Err(error) => return Err(error),
@@ -503,13 +496,6 @@ fn named(kind: AuthorityKind, id: &str) -> AuthorityName {
     AuthorityName {
         kind: kind.into(),
         id: id.to_owned(),
-    }
-}
-
-fn name(authority: &Authority) -> AuthorityName {
-    AuthorityName {
-        kind: authority.kind,
-        id: authority.id.clone(),
     }
 }
 

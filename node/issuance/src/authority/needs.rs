@@ -4,7 +4,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::pki::{ChainLimits, Verifier};
 use chancery_raft_store::model::IssuanceMode;
 
-use super::CaKeys;
+use super::ca_keys::CaKeys;
 
 pub(super) struct Needs<'a> {
     trust_domain: String,

@@ -6,7 +6,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::ChangeKind;
 use chancery_transport::TlsState;
 
-use super::change;
+use super::feed::change;
 use super::issuer::Issuer;
 
 /// Keeps the roots of this cluster's own bundle in `tls`. A revoked authority is rejected from the

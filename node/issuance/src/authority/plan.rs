@@ -9,9 +9,9 @@
 //! after its expiry an authority is removed. The leader creates shared keys. If it does not,
 //! another node does.
 //!
-//! The scope decides whether nodes share authorities or have their own (`scope_change`). After a change
-//! of scope, authorities of the new scope are created, proved and published as in a rotation. Those
-//! of the old scope sign until then and are retired.
+//! The scope decides whether nodes share authorities or have their own (`scope_change`). After a change of
+//! scope, and for an authority that is to be replaced, a successor is created at once. The leader's planner of
+//! rotations activates it as soon as the verifiers have it; the schedule here is the deadline for that.
 //!
 //! Every step may be interrupted, repeated, or arrive late from a former leader: the next plan
 //! continues from the replicated state, which refuses outdated commands. While an authority can
@@ -27,6 +27,7 @@
 mod lapse;
 #[cfg(test)]
 mod model;
+mod provers;
 mod scope_change;
 #[cfg(test)]
 mod scope_change_tests;
@@ -34,7 +35,7 @@ mod scope_change_tests;
 mod tests;
 mod thresholds;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use chancery_raft_store::command::AuthorityName;
 use chancery_raft_store::model::{
@@ -42,10 +43,15 @@ use chancery_raft_store::model::{
 };
 
 pub(super) use self::lapse::{Lapse, lapse};
+pub use self::provers::Provers;
+pub(super) use self::provers::nodes;
 pub use self::scope_change::{Left, left};
-use self::thresholds::{PRESENT_WITHIN, is_current, patience, provers_seen_within};
-pub(super) use self::thresholds::{PROVERS_SEEN_WITHIN, notice, request_at};
-pub use self::thresholds::{activate_at, learned_at, made_at, prepare_at, takes_over_at};
+pub(super) use self::thresholds::request_at;
+pub use self::thresholds::{
+    LEARNING, PRESENT_WITHIN, PROVERS_SEEN_WITHIN, activate_at, is_current, learned_at, made_at,
+    notice, prepare_at, takes_over_at,
+};
+use self::thresholds::{patience, provers_seen_within};
 use crate::issue::BACKDATE_SECONDS;
 
 /// A node that has just started waits this many seconds for the other members' status.
@@ -63,9 +69,12 @@ pub struct PlanInput {
     pub scope: AuthorityScope,
     /// Whether this node's keys are in a token, which others may use too.
     pub token: bool,
-    /// Members whose keys are not in a token. Under shared authorities they sign only X.509-SVIDs,
-    /// with intermediates that other members certify.
-    pub tokenless: BTreeSet<u64>,
+    /// Whether this node creates its keys in files or in memory, from where they can be copied.
+    pub copies: bool,
+    /// This node is leaving, or a person has to confirm it, so it must not have new keys.
+    pub is_barred: bool,
+    /// The members.
+    pub members: Provers,
     /// The kinds of authorities that the cluster needs, in planning order.
     pub kinds: Vec<AuthorityKind>,
     /// X.509 authorities must be intermediates of an upstream CA.
@@ -89,11 +98,9 @@ pub struct PlanInput {
     pub authorities: Vec<Authority>,
     /// Intents of the relevant slots, open or closed.
     pub intents: Vec<KeyIntent>,
-    /// Members that this node has seen, including itself, and how many seconds ago.
-    pub seen: BTreeMap<u64, i64>,
     /// Ids of authorities whose key has signed on this node.
     pub usable: BTreeSet<String>,
-    /// Ids of this node's own authorities whose key is lost.
+    /// Ids of authorities whose key is lost: this node's own, and those of which no member has a copy.
     pub lost: BTreeSet<String>,
 }
 
@@ -113,18 +120,6 @@ impl PlanInput {
     /// Whether the cluster has already run at a later date than that of the nodes' clocks.
     fn is_behind(&self) -> bool {
         self.time.unix_seconds().saturating_sub(self.now) > BACKDATE_SECONDS
-    }
-
-    fn seen_within(&self, seconds: i64) -> impl Iterator<Item = u64> {
-        let seen = self.seen.iter();
-        seen.filter(move |(_, ago)| **ago <= seconds)
-            .map(|(id, _)| *id)
-    }
-
-    fn is_present(&self, node: u64) -> bool {
-        self.seen
-            .get(&node)
-            .is_some_and(|ago| *ago <= PRESENT_WITHIN)
     }
 }
 
@@ -213,7 +208,7 @@ pub fn slot(kind: AuthorityKind, own_node: Option<u64>) -> String {
 
 /// Whether a cluster has signed with its own roots so far. It then rotates them until an offline CA has
 /// certified its first authority.
-pub(super) fn has_own_roots<'a>(authorities: impl Iterator<Item = &'a Authority>) -> bool {
+pub fn has_own_roots<'a>(authorities: impl Iterator<Item = &'a Authority>) -> bool {
     let (below, own): (Vec<_>, Vec<_>) = authorities
         .filter(|a| {
             a.kind() == AuthorityKind::X509
@@ -226,17 +221,21 @@ pub(super) fn has_own_roots<'a>(authorities: impl Iterator<Item = &'a Authority>
     below.is_empty() && !own.is_empty()
 }
 
-/// Whether a member signs under shared authorities of this kind.
-fn signs_shared(kind: AuthorityKind, id: u64, tokenless: &BTreeSet<u64>) -> bool {
-    !kind.signs_tokens() || !tokenless.contains(&id)
-}
-
 /// Whether nodes share keys. `token`: this node's keys are in a token.
 pub fn shares(scope: AuthorityScope, token: bool) -> bool {
     match scope {
-        AuthorityScope::Shared => true,
+        AuthorityScope::Shared | AuthorityScope::Copied => true,
         AuthorityScope::PerNode => false,
         AuthorityScope::Unspecified => token,
+    }
+}
+
+/// Whether a node can create a key that all nodes will use. `token` and `copies` are as in [`PlanInput`].
+pub(super) fn can_create_shared(scope: AuthorityScope, token: bool, copies: bool) -> bool {
+    match scope {
+        AuthorityScope::Copied => copies,
+        AuthorityScope::PerNode => token || copies,
+        AuthorityScope::Shared | AuthorityScope::Unspecified => token,
     }
 }
 
@@ -355,11 +354,10 @@ impl<'a> Slot<'a> {
         self.input.leader || !self.shared
     }
 
-    /// Whether the key may work again. A shared key that cannot be used now means that the token is
-    /// unavailable, which is no reason for a new authority. A node's own key that is lost stays
-    /// lost.
+    /// Whether the key may work again. A key in a shared token that cannot be used now means that the token is
+    /// unavailable, which is no reason for a new authority. A key that is lost stays lost.
     fn is_serviceable(&self, authority: &Authority) -> bool {
-        self.shared || !self.input.lost.contains(&authority.id)
+        !self.input.lost.contains(&authority.id)
     }
 
     fn newest(&self, status: AuthorityStatus) -> Option<&'a Authority> {
@@ -375,10 +373,17 @@ impl<'a> Slot<'a> {
 
     fn next(&self) -> Option<&'a Authority> {
         let next = self.newest(AuthorityStatus::Prepared);
-        next.filter(|next| !self.is_unwanted(next))
+        next.filter(|next| !self.needs_successor(next))
     }
 
-    /// Whether it must be replaced regardless of its age: its upstream root is tainted, or it does
+    /// Whether it needs a successor regardless of its age.
+    fn needs_successor(&self, authority: &Authority) -> bool {
+        let is_in_other_store =
+            self.shared && self.input.shared() && authority.is_outside(self.input.scope);
+        self.is_unwanted(authority) || authority.is_to_be_replaced() || is_in_other_store
+    }
+
+    /// Whether it must be replaced without waiting for verifiers: its upstream root is tainted, or it does
     /// not match the configured upstream or the upstream's records.
     fn is_unwanted(&self, authority: &Authority) -> bool {
         let below = authority.has_upstream_root();
@@ -396,20 +401,20 @@ impl<'a> Slot<'a> {
             let able = input.usable.contains(&next.id);
             return (!able).then_some(input.me).into_iter().collect();
         }
-        let proved = |id: &u64| next.proved_by.contains(id);
         // Nothing signs: the previous authority has expired, or this is the first and all members
         // had time to prove it. Those that can use it continue.
         let had_a_moment = input.now.saturating_sub(SETTLED_AFTER) >= made_at(next);
         if self.active().is_none()
             && self.before.is_none()
             && (self.last.is_some() || had_a_moment)
-            && next.proved_by.iter().any(|id| input.is_present(*id))
+            && next
+                .proved_by
+                .iter()
+                .any(|id| input.members.is_present(*id))
         {
-            return BTreeSet::new();
+            return input.members.missing_copies(next);
         }
-        let needed = input.seen_within(provers_seen_within(self.last));
-        let able = |id: &u64| signs_shared(self.kind, *id, &input.tokenless);
-        needed.filter(able).filter(|id| !proved(id)).collect()
+        input.members.missing(next, provers_seen_within(self.last))
     }
 
     fn steps(&self) -> Vec<Step> {
@@ -457,13 +462,13 @@ impl<'a> Slot<'a> {
 
     fn proofs(&self) -> Vec<Step> {
         let input = self.input;
-        if self.shared && !input.token && self.kind.signs_tokens() {
-            return Vec::new();
-        }
+        let can_use = |a: &Authority| {
+            !self.shared || input.token || a.is_copied() || !self.kind.signs_tokens()
+        };
         let untried = self
             .alive
             .iter()
-            .filter(|a| self.is_serviceable(a))
+            .filter(|a| can_use(a) && self.is_serviceable(a))
             .filter(|a| !a.proved_by.contains(&input.me) || !input.usable.contains(&a.id));
         let prove = |a: &&Authority| Step::Prove {
             kind: self.kind,
@@ -474,14 +479,13 @@ impl<'a> Slot<'a> {
 
     fn activation(&self) -> Option<Step> {
         let next = self.next()?;
-        let takes_over = match (self.active(), self.before) {
-            (Some(active), _) if self.is_unwanted(active) => {
-                Some(learned_at(next).min(active.expires_at))
-            }
-            (Some(active), _) => Some(takes_over_at(active, next)),
-            (None, Some(before)) => Some(learned_at(next).min(before.expires_at)),
-            (None, None) => None,
-        };
+        let takes_over =
+            self.active()
+                .or(self.before)
+                .map(|signing| match self.is_unwanted(signing) {
+                    true => learned_at(next).min(signing.expires_at),
+                    false => takes_over_at(signing, next),
+                });
         let is_time = takes_over.is_none_or(|at| {
             self.input.now >= at && (!self.shared || self.input.up_for >= SETTLED_AFTER)
         });
@@ -501,7 +505,8 @@ impl<'a> Slot<'a> {
             let waited = input.now - open.recorded_at;
             if open.node_id == input.me {
                 // Another node may reach the upstream CA.
-                let leaves_it = input.upstream_away && self.shared && waited > patience(self.last);
+                let leaves_it = input.is_barred
+                    || input.upstream_away && self.shared && waited > patience(self.last);
                 return Some(if leaves_it {
                     Step::Abandon {
                         slot,
@@ -514,7 +519,7 @@ impl<'a> Slot<'a> {
                     }
                 });
             }
-            let given_up = if input.is_present(open.node_id) {
+            let given_up = if input.members.is_present(open.node_id) {
                 // Its token may be broken while another node's works.
                 waited > provers_seen_within(self.last)
             } else {
@@ -525,12 +530,21 @@ impl<'a> Slot<'a> {
                 epoch: open.epoch,
             });
         }
-        let is_time = self
+        // A new authority also takes the place of a prepared one.
+        let is_scheduled = self
             .active()
-            .is_none_or(|active| input.now >= prepare_at(active) || self.is_unwanted(active));
-        let able = input.token || !self.shared;
-        // A node that cannot reach the upstream CA lets the others try first.
-        let steps_back = self.shared && input.upstream_away;
+            .is_none_or(|active| input.now >= prepare_at(active));
+        let is_time = is_scheduled
+            || self
+                .active()
+                .is_some_and(|active| self.needs_successor(active))
+            || self
+                .newest(AuthorityStatus::Prepared)
+                .is_some_and(Authority::is_to_be_replaced);
+        let able = !input.is_barred
+            && (!self.shared || can_create_shared(input.scope, input.token, input.copies));
+        // A node that cannot reach the upstream CA lets the others try first, but they go only by the schedule.
+        let steps_back = self.shared && input.upstream_away && is_scheduled;
         let mine = self.in_charge() && !steps_back || self.is_left_to_others();
         (mine && able && is_time && self.next().is_none()).then(|| Step::Begin {
             kind: self.kind,
@@ -553,11 +567,13 @@ impl<'a> Slot<'a> {
     fn is_left_to_others(&self) -> bool {
         let input = self.input;
         let before = if input.upstream_away {
-            input.seen.range(..)
+            input.members.seen.range(..)
         } else {
-            input.seen.range(..input.me)
+            input.members.seen.range(..input.me)
         };
-        let before = before.filter(|(id, _)| input.is_present(**id)).count();
+        let before = before
+            .filter(|(id, _)| input.members.is_present(**id))
+            .count();
         let turn = i64::try_from(before).unwrap_or(i64::MAX);
         let wait = patience(self.last).saturating_add(turn.saturating_mul(PRESENT_WITHIN));
         let due = self.active().map_or(0, prepare_at);
@@ -579,7 +595,7 @@ impl<'a> Slot<'a> {
             Some(next) => {
                 let mut by = self.unproved(next);
                 // A member that is down does not delay the rotation for long.
-                by.retain(|id| input.is_present(*id));
+                by.retain(|id| input.members.is_present(*id));
                 (
                     made_at(next),
                     (!by.is_empty()).then_some(Missing::Proofs(by))?,

@@ -23,10 +23,10 @@ use zeroize::Zeroizing;
 use self::earlier::Earlier;
 pub use self::retained::retain_server_svids;
 pub use self::stored::{SERVER_SVIDS_FOLDER, copy_server_svids};
-use super::change;
-use super::conditions::Lasting;
-use super::driver::record_server_svid;
+use super::commands::record_server_svid;
+use super::feed::change;
 use super::issuer::{IssueFailed, Issuer};
+use super::lasting::Lasting;
 use crate::issue::BACKDATE_SECONDS;
 
 /// How often its age and issuer are checked.

@@ -15,13 +15,14 @@ use chancery_conditions::catalogue::authorities::{
     KEY_REVOKED_UPSTREAM, UPSTREAM_BUNDLE_INCOMPLETE,
 };
 use chancery_identity::bundle::{Bundle, JwtAuthority};
+use chancery_raft_store::command::{BeginRotation, Command};
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Child};
 use chancery_raft_store::{ChangeKind, Directory};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::Instant;
 
-use super::change;
-use super::driver::jwt_key_id;
+use super::commands::jwt_key_id;
+use super::feed::change;
 use super::plan::slot;
 use super::upstream_tasks::{UpstreamTaskError, UpstreamTasks};
 use crate::ledger::Ledger;
@@ -60,7 +61,8 @@ pub async fn keep_upstream_bundle(
             tokio::time::sleep(INTERVAL).await;
             continue;
         }
-        let (reported, keys_in_use) = watch::channel(keys_in_use_of(&state.local(), None));
+        let (reported, keys_in_use) =
+            watch::channel(keys_in_use_of(&state.local(), &upstream_tasks, None));
         // A bundle that is not recorded yet must not be lost, so the upstream waits.
         let (bundles, received) = mpsc::channel(1);
         let began = Instant::now();
@@ -134,7 +136,8 @@ impl BundleFollower<'_> {
                 self.look_at_holders(&mut done_with).await;
                 look_at = Instant::now() + SETTLED_EVERY;
             }
-            let keys_in_use = keys_in_use_of(&self.state.local(), done_with.as_ref());
+            let keys_in_use =
+                keys_in_use_of(&self.state.local(), self.upstream_tasks, done_with.as_ref());
             self.reported.send_if_modified(|last| {
                 let differs = *last != keys_in_use;
                 *last = keys_in_use;
@@ -214,6 +217,24 @@ impl BundleFollower<'_> {
         }
     }
 
+    /// Begins a rotation for an active key that the parent has revoked while this cluster was away.
+    async fn replace_revoked(&self, kind: AuthorityKind, id: &str) {
+        let signs = |a: &Arc<Authority>| {
+            a.id == id && a.status() == AuthorityStatus::Active && !a.is_to_be_replaced()
+        };
+        if !self.state.local().authorities_of(kind).any(signs) {
+            return;
+        }
+        let begin = BeginRotation {
+            retires: true,
+            kinds: vec![kind.into()],
+            ..BeginRotation::default()
+        };
+        if let Err(error) = self.state.propose(Command::BeginRotation(begin)).await {
+            tracing::debug!(%error, "the revoked key is not replaced yet");
+        }
+    }
+
     /// Publishes keys that the upstream has lost, for example after it was restored. Without a
     /// bundle, publishes all.
     async fn publish_lost(&self, bundle: Option<&Bundle>) {
@@ -234,6 +255,7 @@ impl BundleFollower<'_> {
                                 kind.as_str(),
                                 cause,
                             );
+                            self.replace_revoked(kind, key.kid()).await;
                         }
                         _ => {}
                     }
@@ -268,7 +290,11 @@ async fn key_changed(feed: &mut broadcast::Receiver<chancery_raft_store::Change>
 
 /// The keys that this cluster vouches for: its own JWT and WIT keys, those about to be published, and those
 /// of downstream clusters; and its CAs, except those that are `done_with`, once these are known.
-fn keys_in_use_of(directory: &Directory, done_with: Option<&BTreeSet<String>>) -> KeysInUse {
+fn keys_in_use_of(
+    directory: &Directory,
+    tasks: &UpstreamTasks,
+    done_with: Option<&BTreeSet<String>>,
+) -> KeysInUse {
     let mut ids = BTreeSet::new();
     for kind in AuthorityKind::BUNDLE_KEYS {
         let own = directory.authorities_of(kind).filter(|a| a.is_in_bundle());
@@ -291,9 +317,17 @@ fn keys_in_use_of(directory: &Directory, done_with: Option<&BTreeSet<String>>) -
     let roots = directory.federation().authorities_of(AuthorityKind::X509);
     let roots = roots.iter().filter(|root| root.upstream);
     let root_ids: Vec<_> = roots.map(|root| root.id.clone()).collect();
-    let mut trusted = directory.roots_trusted_downstream(directory.settled_time().unix_seconds());
+    let now = directory.settled_time().unix_seconds();
+    let mut trusted = directory.roots_trusted_downstream(now);
+    trusted.extend(directory.roots_trusted_by_hosts(now).cloned());
     trusted.extend(root_ids.iter().cloned());
     KeysInUse {
+        // The hosts of the clusters below do not report here.
+        bundle_sequence: directory
+            .children()
+            .next()
+            .is_none()
+            .then(|| tasks.confirmed_bundle()),
         root_ids,
         trusted_root_ids: trusted.into_iter().collect(),
         jwt_key_ids: ids.into_iter().collect(),

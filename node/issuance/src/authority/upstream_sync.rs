@@ -21,6 +21,14 @@ pub(super) fn sync_command(
         key_changes: None,
         drops_roots_in_use: !upstream.is_ca() && directory.cluster().is_upgraded(),
     };
+    let stolen = upstream.stolen_roots();
+    for root in command
+        .authorities
+        .iter_mut()
+        .filter(|a| a.kind() == AuthorityKind::X509)
+    {
+        root.compromised = directory.cluster().is_upgraded() && stolen.contains(&root.id);
+    }
     if !command.keep_missing {
         return Some(command);
     }

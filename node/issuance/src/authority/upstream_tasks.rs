@@ -5,6 +5,7 @@
 //! unavailable upstream: there is one task per slot, with growing pauses after failures.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -49,6 +50,8 @@ pub struct UpstreamTasks {
     /// Why the trust bundle is not followed, until the upstream sends it again.
     lost: Arc<Mutex<Option<String>>>,
     done: Arc<Notify>,
+    /// The newest version of the upstream's bundle that this cluster's running hosts have.
+    confirmed_bundle: Arc<AtomicU64>,
 }
 
 /// A step for one slot that calls the upstream.
@@ -191,6 +194,7 @@ impl UpstreamTasks {
             tasks: Arc::default(),
             lost: Arc::default(),
             done: Arc::default(),
+            confirmed_bundle: Arc::default(),
         }
     }
 
@@ -202,6 +206,16 @@ impl UpstreamTasks {
     /// Whether an administrator takes requests to the CA.
     pub fn is_offline(&self) -> bool {
         self.upstream.kind() == crate::upstream::OFFLINE
+    }
+
+    /// The newest version of the upstream's bundle that this cluster's running hosts are known to have.
+    pub fn confirmed_bundle(&self) -> u64 {
+        self.confirmed_bundle.load(Ordering::Relaxed)
+    }
+
+    /// Sets it.
+    pub fn confirm_bundle(&self, sequence: u64) {
+        self.confirmed_bundle.store(sequence, Ordering::Relaxed);
     }
 
     fn lost_mut(&self) -> MutexGuard<'_, Option<String>> {

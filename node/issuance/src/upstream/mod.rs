@@ -147,6 +147,8 @@ pub struct KeysInUse {
     pub root_ids: Vec<String>,
     /// Those, and the roots that clusters below this one may still trust.
     pub trusted_root_ids: Vec<String>,
+    /// This cluster and its running hosts have at least this version of the upstream's bundle, if it can tell.
+    pub bundle_sequence: Option<u64>,
 }
 
 /// Why a call to an upstream failed.
@@ -187,6 +189,11 @@ pub trait Upstream: Debug + Send + Sync {
     /// Ids of the authorities that such an upstream has revoked.
     fn revoked(&self) -> BTreeSet<String> {
         BTreeSet::new()
+    }
+
+    /// Ids of its roots whose keys may be stolen, as far as it has said so.
+    fn stolen_roots(&self) -> Vec<String> {
+        Vec::new()
     }
 
     /// Receives the reason why a certificate from [`Upstream::mint_ca`] is invalid.

@@ -21,7 +21,8 @@ use chancery_issuance::authority::ManualRotation;
 use chancery_issuance::authority::UpstreamTasks;
 use chancery_issuance::authority::plan;
 use chancery_raft_store::command::{
-    ChangeMembers, Command, CreateNodeToken, SetAuthorityScope, SetClock, SetIssuanceMode,
+    ChangeMembers, Command, CreateNodeToken, FEATURE_LEVEL, NoteRemovedServer, SetAuthorityScope,
+    SetClock, SetIssuanceMode,
 };
 
 use chancery_common_services::status;
@@ -51,29 +52,21 @@ pub(crate) struct ClusterService {
     pub(crate) token: Option<Arc<ReconnectingSigner>>,
     pub(crate) finder: MemberFinder,
     pub(crate) wrappable_keys: bool,
+    pub(crate) is_passphrase_elsewhere: bool,
 }
 
 impl ClusterService {
     /// The remaining steps until only authorities of the configured scope sign.
     fn pending_scope_steps(&self) -> Vec<String> {
-        let seen = self.state.members().seen_ago();
-        let now = self.state.consensus().clock().now_unix_ms();
-        let now = now.div_euclid(1000);
-        let own = self.manual_rotation.ca_keys().signer().kind();
-        let tokenless = self.state.members().without_token(own.as_str());
-        let state = self.state.local();
-        let seen = seen
-            .into_iter()
-            .filter(|(node_id, _)| state.member(*node_id).is_some())
-            .map(|(node_id, ago)| (node_id, i64::try_from(ago.as_secs()).unwrap_or(i64::MAX)))
-            .collect();
+        let members = self.manual_rotation.ca_keys().provers(&self.state);
+        let (now, state) = (self.state.own_clock(), self.state.local());
         let scope = state.cluster().authority_scope();
         let kinds = AuthorityKind::ALL.into_iter();
         kinds
             .filter_map(|kind| {
                 let authorities = state.authorities(kind);
-                let left = plan::left(&authorities, kind, scope, &seen, &tokenless, now)?;
-                Some(left.sentence(kind, now))
+                let left = plan::left(&authorities, kind, scope, &members, now)?;
+                Some(left.sentence(kind))
             })
             .collect()
     }
@@ -101,6 +94,15 @@ impl ClusterService {
         })
     }
 
+    /// Whether every reachable member has its keys in files or in memory.
+    fn can_all_copy_keys(&self) -> bool {
+        let report = self.state.members().report(&*self.this);
+        report
+            .members
+            .iter()
+            .all(|m| matches!(&*m.key_backend, "" | "disk" | "memory"))
+    }
+
     /// Checks that every reachable voter has its keys in a token. Learners do not need one: other
     /// nodes certify their intermediate CAs.
     fn check_tokens(&self) -> Result<(), Status> {
@@ -121,7 +123,7 @@ impl ClusterService {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "nodes can share keys only in a PKCS#11 token, and {}; first configure the token in [keys] of every voter, \
+            "to share keys, all servers need them in files, or all voters in one PKCS#11 token, and {}; first configure the token in [keys] of every voter, \
              one node at a time",
             others.join(", ")
         )))
@@ -212,6 +214,13 @@ impl Cluster for ClusterService {
                 chancery_backup::is_outdated(&backup.fingerprint, &self.state.local());
         }
         report.scope_left = self.pending_scope_steps();
+        let statuses = self
+            .state
+            .members()
+            .statuses()
+            .into_values()
+            .chain([self.this.node_status()]);
+        report.rotation_waits = statuses.flat_map(|status| status.rotation_waits).collect();
         report.upstream = self.upstream();
         report.wrappable_keys = self.wrappable_keys;
         Ok(Response::new(report))
@@ -248,6 +257,8 @@ impl Cluster for ClusterService {
                 expires_at: 0,
                 auto_promote: !request.learner,
                 replaces,
+                invited_on: 0,
+                running_end_ms: 0,
             }),
             ttl,
         };
@@ -277,7 +288,7 @@ impl Cluster for ClusterService {
     ) -> Result<Response<api::ChangeMembersResponse>, Status> {
         let permit = permit(&request)?;
         let request = request.get_ref().clone();
-        let change = ChangeMembers {
+        let mut change = ChangeMembers {
             promote: node_ids(&request.promote)?,
             demote: node_ids(&request.demote)?,
             remove: node_ids(&request.remove)?,
@@ -296,21 +307,80 @@ impl Cluster for ClusterService {
         }
         // The checks below need the current members.
         self.state.ensure_latest().await?;
+        let destroyed = if request.disk_destroyed {
+            change.remove.clone()
+        } else {
+            Vec::new()
+        };
+        // The disk of a former member may be destroyed later.
+        let is_former = |id: &u64| {
+            destroyed.contains(id)
+                && self
+                    .state
+                    .local()
+                    .rotations()
+                    .removed
+                    .iter()
+                    .any(|s| s.node_id == *id)
+        };
+        change.remove.retain(|id| !is_former(id));
+        named.retain(|id| !is_former(id));
         for node_id in &named {
             if self.state.local().member(*node_id).is_none() {
                 return Err(Status::not_found(format!("node {node_id} is not a member")));
             }
         }
-        self.check_majority(&change)?;
-        let outcome = self
+        if !named.is_empty() {
+            self.check_majority(&change)?;
+            let outcome = self
+                .state
+                .write(permit.actor(), Command::ChangeMembers(change.clone()))
+                .await?;
+            outcome
+                .accepted()
+                .map_err(|refusal| status::refused(refusal, "a named node"))?;
+            events::members_changed(permit.actor(), &change);
+        }
+        let is_upgraded = self.state.local().cluster().is_upgraded();
+        for node_id in destroyed.into_iter().filter(|_| is_upgraded) {
+            let note = NoteRemovedServer {
+                node_id,
+                has_stopped: true,
+                is_disk_safe: true,
+            };
+            self.state
+                .write(permit.actor(), Command::NoteRemovedServer(note))
+                .await?;
+        }
+        let has_files = self
             .state
-            .write(permit.actor(), Command::ChangeMembers(change.clone()))
-            .await?;
-        outcome
-            .accepted()
-            .map_err(|refusal| status::refused(refusal, "a named node"))?;
-        events::members_changed(permit.actor(), &change);
-        Ok(Response::new(api::ChangeMembersResponse {}))
+            .local()
+            .all_authorities()
+            .any(|a| a.is_copied() && a.has_file_key());
+        Ok(Response::new(api::ChangeMembersResponse {
+            has_key_copies: has_files
+                && !request.disk_destroyed
+                && !change.remove.is_empty()
+                && !self.is_passphrase_elsewhere,
+        }))
+    }
+
+    async fn finish_upgrade(
+        &self,
+        request: Request<api::FinishUpgradeRequest>,
+    ) -> Result<Response<api::FinishUpgradeResponse>, Status> {
+        let permit = permit(&request)?;
+        self.state.ensure_latest().await?;
+        let command = self.state.consensus().finish_upgrade();
+        let command = command.map_err(|upgrade| {
+            Status::failed_precondition(format!("the upgrade cannot be finished yet: {upgrade}"))
+        })?;
+        if let Some(command) = command {
+            self.state.write(permit.actor(), command).await?;
+        }
+        Ok(Response::new(api::FinishUpgradeResponse {
+            feature_level: self.state.local().cluster().feature_level,
+        }))
     }
 
     async fn update_member(
@@ -457,12 +527,21 @@ impl Cluster for ClusterService {
     ) -> Result<Response<api::SetAuthorityScopeResponse>, Status> {
         let permit = permit(&request)?;
         let name = &request.get_ref().scope;
-        let scope = AuthorityScope::from_name(name).ok_or_else(|| {
+        let mut scope = AuthorityScope::from_name(name).ok_or_else(|| {
             Status::invalid_argument(format!(
                 "unknown authority scope {name:?}; use \"shared\" or \"per-node\""
             ))
         })?;
-        if scope == AuthorityScope::Shared {
+        self.state.ensure_latest().await?;
+        let upgrade = self.state.consensus().check_feature_level(FEATURE_LEVEL);
+        upgrade.map_err(|upgrade| {
+            Status::failed_precondition(format!(
+                "a change of scope needs a finished upgrade: {upgrade}"
+            ))
+        })?;
+        if scope == AuthorityScope::Shared && self.can_all_copy_keys() {
+            scope = AuthorityScope::Copied;
+        } else if scope == AuthorityScope::Shared {
             self.check_tokens()?;
             if !self
                 .state
@@ -485,7 +564,6 @@ impl Cluster for ClusterService {
             ));
         }
         let state = &self.state;
-        state.ensure_latest().await?;
         let before = state.local().cluster().authority_scope();
         let command = SetAuthorityScope {
             scope: scope.into(),

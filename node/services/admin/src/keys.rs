@@ -42,15 +42,9 @@ impl KeysService {
         self.manual_rotation.ca_keys()
     }
 
-    /// Node IDs whose authorities have keys in this backend: this node, and in a PKCS#11 token also
-    /// 0, which stands for shared authorities.
+    /// Node IDs whose authorities have keys in this backend: this node, and 0, which stands for shared authorities.
     fn owners(&self) -> Vec<u64> {
-        let me = self.state.consensus().me();
-        if self.ca_keys().has_token() {
-            vec![0, me]
-        } else {
-            vec![me]
-        }
+        vec![0, self.state.consensus().me()]
     }
 
     /// The keys in the backend and those in the replicated state. The backend is read first: a key

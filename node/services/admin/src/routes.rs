@@ -71,6 +71,8 @@ pub struct AdminServices {
     pub driver: Driver,
     /// `keys.pkcs11.wrappable_keys`.
     pub wrappable_keys: bool,
+    /// Key files are encrypted with a passphrase that is not on the servers' disks.
+    pub is_passphrase_elsewhere: bool,
     /// The upstream CA, if the cluster has one.
     pub upstream_tasks: Option<UpstreamTasks>,
     /// Fetches the bundles of other trust domains.
@@ -128,6 +130,7 @@ impl AdminServices {
             .with(EstateServer::new(nested))
             .with(ClusterServer::new(ClusterService {
                 wrappable_keys: self.wrappable_keys,
+                is_passphrase_elsewhere: self.is_passphrase_elsewhere,
                 state: self.state.clone(),
                 issuer: self.issuer.clone(),
                 manual_rotation: self.manual_rotation.clone(),

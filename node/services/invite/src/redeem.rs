@@ -275,6 +275,7 @@ impl InvitationsService {
             enrolment: enrolment.unwrap_or_default(),
             settings: self.settings.values().for_joiner().to_string(),
             has_hsm: active.iter().any(|a| a.backend == "pkcs11"),
+            shares_authorities: active.iter().all(|a| a.node_id == 0),
             root_wait_seconds: if active.iter().any(|a| a.node_id != 0 && a.is_in_bundle()) {
                 hint
             } else {
@@ -291,6 +292,8 @@ impl InvitationsService {
             expires_at: 0,
             auto_promote: true,
             replaces: used.invitation.replaces,
+            invited_on: 0,
+            running_end_ms: 0,
         };
         Ok((
             Redemption::Server(CreateNodeToken {

@@ -9,6 +9,7 @@ mod federated;
 pub mod own;
 
 use chancery_admission::call::{actor, allowance, deadline, permit};
+use chancery_admission::gate::calling_host;
 use chancery_admission::ratelimit::RateLimits;
 use chancery_api::spire::api::server::bundle::v1 as api;
 use chancery_api::spire::api::server::bundle::v1::bundle_server::Bundle;
@@ -38,6 +39,7 @@ pub(crate) struct BundleService {
     pub(crate) issuer: Issuer,
     pub(crate) limits: RateLimits,
     pub(crate) upstream_tasks: Option<UpstreamTasks>,
+    pub(crate) contacts: chancery_inspect::Contacts,
 }
 
 impl BundleService {
@@ -183,13 +185,15 @@ impl Bundle for BundleService {
     ) -> Result<Response<types::Bundle>, Status> {
         permit(&request)?;
         let freshness = self.prepare_read(request.extensions().get()).await?;
-        let message = convert::own_message(
-            &self.issuer.bundle(),
-            request.get_ref().output_mask.as_ref(),
-        );
-        let message = message.ok_or_else(|| {
+        let (bundle, mask) = (self.issuer.bundle(), request.get_ref().output_mask.as_ref());
+        let message = convert::own_message(&bundle, mask).ok_or_else(|| {
             trust_domain_error::not_found(self.own().as_str(), "bundle not found")
         })?;
+        if let Some(caller) = request.extensions().get().filter(|_| mask.is_none())
+            && let Some(agent) = calling_host(&self.state, self.own(), caller)
+        {
+            self.contacts.note_fetch(agent.path(), bundle.sequence);
+        }
         let response = Response::new(message);
         Ok(match freshness {
             Some(freshness) => freshness.mark(response),

@@ -39,7 +39,7 @@ use super::svid::check_enabled;
 /// Time limit for generating a key and recording it.
 const PREPARE_LIMIT: Duration = Duration::from_secs(30);
 /// Time limit for steps of the other members.
-const MEMBERS_LIMIT: Duration = Duration::from_secs(10);
+const MEMBERS_LIMIT: Duration = Duration::from_secs(15);
 /// Reserved before the caller's deadline for sending the response.
 const RESPONSE_TIME: Duration = Duration::from_millis(300);
 

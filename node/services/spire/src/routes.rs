@@ -133,6 +133,7 @@ impl SpireServices {
                 issuer: self.issuer.clone(),
                 limits: self.limits.clone(),
                 upstream_tasks: self.upstream_tasks.clone(),
+                contacts: self.watches.contacts().clone(),
             }))
             .with(LocalAuthorityServer::new(authority.clone()))
             .with(WagAuthorityServer::new(authority.clone()))

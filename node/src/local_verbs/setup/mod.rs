@@ -218,7 +218,7 @@ async fn redeem(
         ))?;
         machine.wait += Duration::from_secs(granted.root_wait_seconds.into());
     }
-    if !is_first && !is_member && config.keys.files().is_some() {
+    if !is_first && !is_member && !granted.shares_authorities && config.keys.files().is_some() {
         machine.say("Copy a new backup off the servers in a few minutes. Earlier ones lack this server's root.")?;
     }
     start(

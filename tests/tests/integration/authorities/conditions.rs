@@ -62,7 +62,7 @@ async fn status_idle_token_fails_or_hangs_is_reported() -> anyhow::Result<()> {
 async fn status_partners_would_learn_a_root_late_is_reported() -> anyhow::Result<()> {
     let ports = Ports::reserve()?;
     let extra = format!(
-        "\n[federation.bundle_endpoint]\naddress = \"127.0.0.@NODE@:{}\"\nrefresh_hint = \"9h\"\n",
+        "\n[federation.bundle_endpoint]\naddress = \"127.0.0.@NODE@:{}\"\nrefresh_hint = \"9h\"\n[issuance]\nauthority_scope = 'per-node'\n",
         ports.first()
     );
     let mut cluster = Cluster::start(&Options {
@@ -100,6 +100,7 @@ async fn taint_and_revoke_authorities_of_a_removed_node_succeed() -> anyhow::Res
     let mut cluster = Cluster::start(&Options {
         nodes: 1,
         keys: "memory",
+        extra: "\n[issuance]\nauthority_scope = 'per-node'\n",
         ..Options::default()
     })?;
     let removed = cluster.add(&[])?;
@@ -113,6 +114,11 @@ async fn taint_and_revoke_authorities_of_a_removed_node_succeed() -> anyhow::Res
     };
     for kind in KINDS {
         eventually("it signs", LIMIT, || async { of_removed(kind, "active") }).await?;
+    }
+    // Without holders, they would leave the bundle by themselves.
+    for mint in ["x509 mint -ttl 1h", "jwt mint -audience db -ttl 1h"] {
+        let line = format!("{mint} -spiffeID spiffe://example.org/web");
+        cluster.json(cluster.node(&removed)?, &Vec::from_iter(line.split(' ')))?;
     }
     let output = cluster.cli(node, &["cluster", "remove", &removed])?;
     ensure!(output.status.success(), "{}", text(&output));

@@ -99,7 +99,7 @@ impl Scene {
         for number in signer.list("").await?.len()..1_023 {
             let key = KeyRef {
                 id: KeyId::new((number as u128).to_be_bytes()),
-                label: format!("chancery/{cluster_id}/jwt/node-1/{}", 1_000 + number),
+                label: format!("chancery/{cluster_id}/jwt/{}", 1_000 + number),
             };
             let key_type = KeyType::EcP256;
             signer.generate(&KeySpec { key, key_type }).await?;
@@ -143,7 +143,7 @@ async fn status_authorities_expired_is_reported_until_no_agent_is_missing() -> a
     let token = cluster.token(node).await?;
     let agent = Agent::attest(&node.api, &cluster.trust()?, &token, None).await?;
     scene.set_elapsed(21 * DAY)?;
-    scene.until_key("/jwt/node-1/1", false).await?;
+    scene.until_key("/jwt/1", false).await?;
     until_conditions(node, &["authorities_expired", "1 agent has"]).await?;
     let output = cluster.cli(node, &["agent", "evict", "-spiffeID", &agent.svid.id])?;
     ensure!(output.status.success(), "{}", text(&output));
@@ -155,7 +155,7 @@ async fn status_authorities_expired_is_reported_until_no_agent_is_missing() -> a
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn start_with_a_full_directory_of_own_orphans_deletes_them() -> anyhow::Result<()> {
     let mut scene = Scene::start("disk", 0)?;
-    scene.until_key("/jwt/node-1/1", true).await?;
+    scene.until_key("/jwt/1", true).await?;
     let before = scene.keys()?;
     let status = scene.cluster.status(scene.node())?;
     let cluster_id = status["cluster_id"].as_str().context("an ID")?;
@@ -234,11 +234,11 @@ async fn start_with_date_far_ahead_then_corrected_signs_with_the_same_root() -> 
     })
     .await?;
     ensure!(show(node).await?[0] == root);
-    scene.until_key("/jwt/node-1/1", true).await?;
+    scene.until_key("/jwt/1", true).await?;
     until_conditions(node, &[]).await?;
 
     scene.set_elapsed(DAY + HOUR)?;
-    scene.until_key("/jwt/node-1/2", false).await
+    scene.until_key("/jwt/2", false).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -360,6 +360,7 @@ async fn every_method_with_empty_request_answers_without_internal_error() -> any
                 if [
                     "upstream authority is not configured",
                     "there is no other voter",
+                    "no rotation is open",
                     "this server has no registrar; set kubernetes.registrars",
                     "this node keeps no keys in a PKCS#11 token",
                 ]

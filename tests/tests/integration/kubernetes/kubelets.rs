@@ -10,7 +10,7 @@ use chancery_tests::nested::department;
 use super::api_server::ApiServer;
 use super::{config_map, start, until_output};
 
-const WAITS: &str = "kubelets may not fetch the new key before";
+const WAITS: &str = "kubelets may need up to 300 s to fetch";
 
 fn config(api: &ApiServer, sync_time: &str) -> String {
     format!(
@@ -64,7 +64,10 @@ async fn rotate_with_config_map_of_department_waits_only_at_the_parent() -> anyh
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn join_with_own_root_is_ready_only_after_the_sync_time() -> anyhow::Result<()> {
     let api = ApiServer::start().await?;
-    let mut cluster = start(1, &config(&api, "5s"))?;
+    let mut cluster = start(
+        1,
+        &(config(&api, "5s") + "\n[issuance]\nauthority_scope = 'per-node'\n"),
+    )?;
     // The rule depends on the age of the first root.
     tokio::time::sleep(Duration::from_secs(5)).await;
     let began = Stopwatch::start();

@@ -59,7 +59,8 @@ pub(crate) struct Demote {
 #[command(after_help = "Examples:\n  \
     chancery cluster remove 4 5\n  \
     chancery cluster remove -allowEven 3\n\n\
-    A removed server that is running stops. Its ID is never used again.")]
+    A removed server that is running deletes its copies of the CA keys, and stops. If it cannot, a rotation retires \
+    those keys. Its ID is never used again.")]
 pub(crate) struct Remove {
     /// Node IDs of the servers, as `chancery status` shows them
     #[arg(required = true, value_name = "NODE")]
@@ -67,6 +68,9 @@ pub(crate) struct Remove {
     /// Allows an even number of voters
     #[arg(long = "allowEven", visible_alias = "allow-even")]
     allow_even: bool,
+    /// States that its disk is destroyed, so that its copies of the CA keys need no rotation
+    #[arg(long = "diskDestroyed")]
+    disk_destroyed: bool,
     #[command(flatten)]
     change: Change,
 }
@@ -83,6 +87,9 @@ pub(crate) struct Replace {
     /// Learner that takes over its role
     #[arg(value_name = "NEW")]
     new: String,
+    /// States that the old server's disk is destroyed, so that its copies of the CA keys need no rotation
+    #[arg(long = "diskDestroyed")]
+    disk_destroyed: bool,
     #[command(flatten)]
     change: Change,
 }
@@ -113,6 +120,7 @@ impl Remove {
     pub(super) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         let change = ChangeMembersRequest {
             remove: self.nodes,
+            disk_destroyed: self.disk_destroyed,
             allow_even: self.allow_even,
             ..ChangeMembersRequest::default()
         };
@@ -140,6 +148,7 @@ impl Replace {
                 remove: vec![old.clone()],
                 // The number of voters stays the same.
                 allow_even: true,
+                disk_destroyed: self.disk_destroyed,
             };
             carry_out(session, &mut client, change, self.change.wait).await
         })
@@ -163,9 +172,18 @@ async fn carry_out(
     change: ChangeMembersRequest,
     wait_s: u64,
 ) -> Result<(), CliError> {
-    let this = get_status(session, client).await?.node_id;
+    let before = get_status(session, client).await?;
+    let this = before.node_id;
     let call = client.change_members(request(change.clone()));
-    session.call(call).await?;
+    if session.call(call).await?.has_key_copies {
+        for member in before
+            .members
+            .iter()
+            .filter(|m| change.remove.contains(&m.id))
+        {
+            session.err(&about_keys(member))?;
+        }
+    }
     let done = tokio::time::timeout(Duration::from_secs(wait_s), async {
         let mut reported = Vec::new();
         loop {
@@ -210,6 +228,20 @@ async fn carry_out(
         }
     }
     print_result(session, &finished(&change), true)
+}
+
+fn about_keys(removed: &Member) -> String {
+    let id = &removed.id;
+    match removed.reachable {
+        true => format!(
+            "Node {id} deletes its copies of the CA keys. Unless it confirms that, a rotation retires them.\n"
+        ),
+        false => format!(
+            "Node {id} does not answer, so its disk keeps its copies of the CA keys. In 30 s a rotation begins that retires \
+             them; `chancery status` shows it. If the disk is destroyed, prevent that with `chancery cluster remove \
+             -diskDestroyed {id}`. If it may be stolen, run `chancery rotate -compromised`.\n"
+        ),
+    }
 }
 
 fn print_result(session: &mut Session<'_, '_>, text: &str, done: bool) -> Result<(), CliError> {

@@ -23,7 +23,8 @@ use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request}
 use chancery_admin_client::{output, text};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{
-    CreateTokenRequest, StatusRequest, StatusResponse, TransferLeaderRequest, UpdateMemberRequest,
+    CreateTokenRequest, FinishUpgradeRequest, StatusRequest, StatusResponse, TransferLeaderRequest,
+    UpdateMemberRequest,
 };
 use clap::{Args, Subcommand};
 
@@ -60,6 +61,8 @@ pub(crate) enum Verb {
     Children(children::Children),
     /// Retires a downstream cluster that no longer runs: removes its JWT keys from the trust bundle
     RetireChild(children::RetireChild),
+    /// Finishes a rolling upgrade now, instead of ten minutes after the last server; no server can be downgraded then
+    FinishUpgrade(FinishUpgrade),
     /// The cluster's replicated clock
     #[command(subcommand, after_help = "Example:\n  chancery cluster clock show")]
     Clock(clock::Verb),
@@ -94,6 +97,14 @@ pub(crate) struct Status {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  chancery cluster members")]
 pub(crate) struct Members {
+    #[command(flatten)]
+    common: Common,
+}
+
+/// `cluster finish-upgrade`.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  chancery cluster finish-upgrade")]
+pub(crate) struct FinishUpgrade {
     #[command(flatten)]
     common: Common,
 }
@@ -166,6 +177,18 @@ impl Verb {
     pub(crate) fn run(self, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<(), CliError> {
         match self {
             Self::Init(verb) => LocalVerb::ClusterInit(verb).run(host, run_local),
+            Self::FinishUpgrade(verb) => Session::run(&verb.common, host, async |session| {
+                let mut client = client(session).await?;
+                let done = session
+                    .call(client.finish_upgrade(request(FinishUpgradeRequest {})))
+                    .await?;
+                session.print("chancery.cluster.v1.FinishUpgradeResponse", &done, || {
+                    Ok(format!(
+                        "The upgrade is finished: the cluster is at feature level {}.\n",
+                        done.feature_level
+                    ))
+                })
+            }),
             Self::Rejoin(verb) => LocalVerb::ClusterRejoin(verb).run(host, run_local),
             Self::Recover(verb) => LocalVerb::ClusterRecover(verb).run(host, run_local),
             Self::Status(verb) if verb.all_contexts.is_set => {

@@ -90,6 +90,9 @@ fn summary(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
     for left in &status.scope_left {
         line("", printable(left).into());
     }
+    for wait in &status.rotation_waits {
+        line("Rotation", printable(wait).into());
+    }
     if let Some(upstream) = &status.upstream {
         line("Upstream", upstream_text(upstream, now_unix_s, paint));
         for (at, limit) in upstream.chain_limits.iter().enumerate() {

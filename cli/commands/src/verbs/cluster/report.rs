@@ -33,6 +33,7 @@ pub(super) struct Report<'a> {
     outage_parts: Vec<PartReport<'a>>,
     authority_scope: &'a str,
     scope_left: &'a [String],
+    rotation_waits: &'a [String],
     upstream: Option<UpstreamReport<'a>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     wrappable_keys: bool,
@@ -131,6 +132,7 @@ impl<'a> From<&'a StatusResponse> for Report<'a> {
             outage_parts: status.outage_parts.iter().map(PartReport::from).collect(),
             authority_scope: &status.authority_scope,
             scope_left: &status.scope_left,
+            rotation_waits: &status.rotation_waits,
             wrappable_keys: status.wrappable_keys,
             upstream: status.upstream.as_ref().map(|upstream| UpstreamReport {
                 chain_limits: &upstream.chain_limits,
@@ -236,7 +238,7 @@ mod tests {
              \"wanted\":\"voter\"}],\
              \"node_id\":\"2\",\"outage_budget_seconds\":599,\"outage_parts\":[{\"part\":\"freshness\",\"seconds\":599},\
              {\"part\":\"authority\",\"seconds\":3600}],\"ready\":true,\
-             \"scope_left\":[],\"stale_issuance_limit_ms\":600000,\"term\":7,\"trust_domain\":\"example.org\",\"upstream\":null}\n"
+             \"rotation_waits\":[],\"scope_left\":[],\"stale_issuance_limit_ms\":600000,\"term\":7,\"trust_domain\":\"example.org\",\"upstream\":null}\n"
         );
     }
 

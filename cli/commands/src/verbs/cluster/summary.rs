@@ -114,6 +114,8 @@ fn page(
     let (now, paint) = (session.now_unix_s(), session.paint());
     let mut fields = status.map(|status| facts(status, now)).unwrap_or_default();
     fields.extend(status.map(|status| ("Last backup", backups::line(status, now))));
+    let waits = status.iter().flat_map(|status| &status.rotation_waits);
+    fields.extend(waits.map(|wait| ("Rotation", chancery_base::printable(wait).into())));
     if let Some((hosts, entries)) = counts {
         fields.extend([
             ("Hosts", hosts.to_string()),

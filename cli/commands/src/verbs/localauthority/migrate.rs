@@ -75,7 +75,8 @@ impl Migrate {
             _ => "Done: every node signs with authorities of its own.\n".to_owned(),
         })?;
         session.out(
-            "What signed before stays in the trust bundle until it ends, unless it is tainted and revoked.\n",
+            "Old keys from files leave the trust bundle once nobody needs them. Others stay until they expire, or until \
+             `chancery rotate -retire`.\n",
         )
     }
 }
@@ -105,23 +106,13 @@ async fn watch(
                 status.authority_scope
             )));
         }
-        for line in &status.scope_left {
-            // Lines that differ only in the time left are not printed again.
-            if !reported
-                .iter()
-                .any(|before| without_time(before) == without_time(line))
-            {
-                session.err(&format!("{line}\n"))?;
-            }
+        let left = [status.scope_left, status.rotation_waits].concat();
+        for line in left.iter().filter(|line| !reported.contains(line)) {
+            session.err(&format!("{}\n", chancery_base::printable(line)))?;
         }
-        reported = status.scope_left;
+        reported = left;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// The line without the time left.
-fn without_time(line: &str) -> &str {
-    line.split(" for ").next().unwrap_or(line)
 }
 
 fn show(session: &mut Session<'_, '_>, status: &StatusResponse) -> Result<(), CliError> {

@@ -1,10 +1,10 @@
 //! `apply`.
 
-use std::io::Read as _;
 use std::ops::Range;
 
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
+use chancery_admin_client::input;
 use chancery_admin_client::progress::Progress;
 use chancery_admin_client::session::{Session, request};
 use chancery_api::chancery::set::v1::GetDifferencesRequest;
@@ -12,9 +12,6 @@ use clap::Args;
 
 use super::plan::{self, SetPlan};
 use super::{PlanFlags, client, files, print, steps, undeclared};
-
-/// Longest answer to the question.
-const ANSWER_BYTES_MAX: u64 = 64;
 
 /// `apply`.
 #[derive(Debug, Args)]
@@ -130,20 +127,12 @@ fn print_done(session: &mut Session<'_, '_>, plan: &SetPlan<'_>) -> Result<(), C
 
 fn confirm(session: &mut Session<'_, '_>) -> Result<(), CliError> {
     let server = session.server();
-    session.err(&format!(
-        "\nApply this plan to the cluster at {server}? [y/N] "
-    ))?;
-    let (mut answer, mut byte) = (Vec::new(), [0]);
-    let mut stdin = (&mut *session.host().stdin).take(ANSWER_BYTES_MAX);
-    while stdin.read_exact(&mut byte).is_ok() && byte != *b"\n" {
-        answer.extend(byte);
-    }
-    if byte != *b"\n" {
-        session.err("\n")?;
-    }
-    match answer.trim_ascii().to_ascii_lowercase().as_slice() {
-        b"y" | b"yes" => Ok(()),
-        _ => Err(CliError::Flags(
+    match input::confirms(
+        &format!("\nApply this plan to the cluster at {server}?"),
+        session.host(),
+    )? {
+        true => Ok(()),
+        false => Err(CliError::Flags(
             "the plan was not confirmed, so nothing was changed; in a script, pass -yes",
         )),
     }

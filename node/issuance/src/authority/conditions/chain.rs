@@ -9,8 +9,9 @@ use chancery_conditions::catalogue::authorities::{
 use chancery_identity::pki::{Certificate, ChainLimits};
 
 use super::INTERVAL;
+use crate::authority::issuer::Issuer;
 use crate::authority::needs::Needs;
-use crate::authority::{Issuer, ServerSvid};
+use crate::authority::server_svid::ServerSvid;
 use crate::issue::Subject;
 
 const ENTRIES_INTERVAL: Duration = Duration::from_secs(5);

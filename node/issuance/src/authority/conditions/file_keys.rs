@@ -5,7 +5,7 @@ use chancery_raft_store::model::{AuthorityKind, AuthorityStatus};
 use chancery_telemetry::rfc3339;
 
 use super::compromised::is_trusted;
-use crate::authority::{Issuer, has_file_key};
+use crate::authority::issuer::Issuer;
 
 /// The cause of `file_keys_trusted`, if it applies at `now` (Unix seconds).
 pub(super) fn cause(issuer: &Issuer, now: i64) -> Option<String> {
@@ -23,7 +23,7 @@ pub(super) fn cause(issuer: &Issuer, now: i64) -> Option<String> {
     let trusted: Vec<_> = AuthorityKind::ALL
         .into_iter()
         .flat_map(|kind| directory.authorities_of(kind))
-        .filter(|a| has_file_key(a) && is_reported_here(a.node_id))
+        .filter(|a| a.has_file_key() && is_reported_here(a.node_id))
         .filter(|a| now < a.expires_at && is_trusted(&directory, a, now))
         .collect();
     let until = rfc3339(trusted.iter().map(|a| a.expires_at).max()?);
@@ -47,7 +47,8 @@ pub(super) fn cause(issuer: &Issuer, now: i64) -> Option<String> {
         )
     } else {
         format!(
-            "CA keys from files are trusted until {until}; to end that, run `chancery rotate -revokeFileKeys`"
+            "CA keys from files are trusted until their SVIDs have expired and all hosts have the new root, at most until \
+             {until}; to end that now, run `chancery rotate -revokeFileKeys`"
         )
     })
 }

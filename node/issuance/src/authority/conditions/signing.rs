@@ -16,7 +16,7 @@ use chancery_hsm::SignerError;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, IssuanceMode};
 
 use super::{INTERVAL, Lasting};
-use crate::authority::Issuer;
+use crate::authority::issuer::Issuer;
 use crate::authority::key_check::KeyError;
 
 /// A backend hangs if a call has had a session for this long.

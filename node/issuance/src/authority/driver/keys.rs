@@ -12,6 +12,7 @@ use chancery_raft_store::command::{
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, KeyIntent};
 
 use super::{Driver, StepError};
+use crate::authority::commands::jwt_key_id;
 use crate::authority::events::log_prepared;
 use crate::authority::key_check::KeyError;
 use crate::authority::needs::Needs;
@@ -282,7 +283,11 @@ impl Driver {
     pub(super) async fn prove(&self, kind: AuthorityKind, id: &str) -> Result<(), StepError> {
         let me = self.state.consensus().me();
         let authorities = self.state.local().authorities(kind);
-        let Some(authority) = authorities.iter().find(|a| a.id == id) else {
+        // `key_copies` fetches a missing copy, and reports that.
+        let Some(authority) = authorities
+            .iter()
+            .find(|a| a.id == id && !self.ca_keys.lacks_copy(a))
+        else {
             return Ok(());
         };
         if !self.ca_keys.asks_others(authority) {
@@ -321,23 +326,4 @@ async fn publish(upstream_tasks: &UpstreamTasks, authority: &Authority) -> Resul
     let (id, end) = (authority.id.clone(), authority.expires_at);
     let key = JwtAuthority::new(&authority.public_key, id, end, false)?;
     Ok(upstream_tasks.publish(authority.kind(), &key).await?)
-}
-
-/// A key id in SPIRE's form: 32 alphanumeric characters. It is derived from the random id of the
-/// key, so a repeated try publishes the same id upstream.
-pub(in crate::authority) fn jwt_key_id(intent: &KeyIntent) -> String {
-    const ALPHABET: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &intent.key_id);
-    let (halves, _) = digest.as_ref().as_chunks::<16>();
-    // 62^16 is less than 2^96, so the bias is not measurable.
-    let characters = halves.iter().flat_map(|half| {
-        let mut left = u128::from_be_bytes(*half);
-        std::iter::repeat_with(move || {
-            let character = ALPHABET[(left % 62) as usize];
-            left /= 62;
-            char::from(character)
-        })
-        .take(16)
-    });
-    characters.collect()
 }

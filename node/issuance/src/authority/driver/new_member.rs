@@ -1,12 +1,14 @@
 //! The first authority of a member that has its own keys.
 
+use chancery_api::chancery::peer::v1::NodeStatusResponse;
 use chancery_raft_store::command::{AuthorityName, Command, InheritAuthority};
 use chancery_raft_store::model::{AuthorityKind, AuthorityStatus, KeyIntent, MemberRole};
 use chancery_telemetry::rfc3339;
 
 use super::{Driver, StepError};
+use crate::authority::ca_keys::key_ref;
+use crate::authority::kubelets;
 use crate::authority::plan::{PlanInput, Step, made_at};
-use crate::authority::{key_ref, kubelets};
 
 impl Driver {
     /// Continues with an authority from before a restore, if this node has its key. Returns whether it does.
@@ -53,8 +55,8 @@ impl Driver {
         Ok(false)
     }
 
-    /// Why a step must wait: it activates this member's first authority before federation partners and
-    /// kubelets have fetched it, although another member can sign.
+    /// Why a step must wait: it activates this member's first authority before federation partners, OIDC
+    /// verifiers and kubelets have fetched it, although another member can sign.
     pub(super) fn wait_for_partners(&self, input: &PlanInput, step: &Step) -> Option<String> {
         let Step::Activate { kind, id } = step else {
             return None;
@@ -64,7 +66,17 @@ impl Driver {
         let signs =
             |node| of_kind().any(|a| a.node_id == node && a.status() == AuthorityStatus::Active);
         let others = self.members.statuses();
-        let hint = others.values().map(|status| status.refresh_hint).max()?;
+        let cache = |status: &NodeStatusResponse| {
+            if kind.signs_tokens() {
+                status.key_cache_seconds
+            } else {
+                0
+            }
+        };
+        let hint = others
+            .values()
+            .map(|status| status.refresh_hint.max(cache(status)))
+            .max()?;
         let directory = self.state.local();
         let sync = kubelets::sync_seconds(&directory, *kind, self.settings.bundle_sync_seconds);
         // Just after an installation or a recovery, the other members' roots are as new as this one.

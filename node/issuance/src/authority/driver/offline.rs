@@ -13,12 +13,13 @@ use chancery_identity::key::PublicKey;
 use chancery_identity::pki::{Certificate, ChainError, Name, chains, defect};
 use chancery_raft_store::command::{Actor, Command, RecordAuthority, SetSigningRequest};
 use chancery_raft_store::model::{
-    Authority, AuthorityKind, AuthorityStatus, KeyIntent, SigningRequest,
+    Authority, AuthorityKind, AuthorityScope, AuthorityStatus, KeyIntent, SigningRequest,
 };
 use chancery_telemetry::rfc3339;
 use tonic::Status;
 
-use super::{Driver, StepError, begin_key, needs_key};
+use super::{Driver, StepError};
+use crate::authority::commands::{begin_key, needs_key};
 use crate::authority::key_check::KeyError;
 use crate::authority::plan::{activate_at, has_own_roots, request_at};
 use crate::authority::upstream_tasks::{UpstreamTasks, judge};
@@ -95,9 +96,9 @@ impl Driver {
                 false,
             ));
         }
-        let usable = authorities
-            .iter()
-            .filter(|a| needs_key(a) && a.has_upstream_root() && !a.upstream_tainted);
+        let usable = authorities.iter().filter(|a| {
+            needs_key(a) && a.has_upstream_root() && !a.upstream_tainted && !a.is_to_be_replaced()
+        });
         let Some(last) = usable.max_by_key(|a| a.expires_at) else {
             return Some((
                 "the cluster waits for a certificate from the offline CA".into(),
@@ -294,6 +295,7 @@ impl Driver {
                 a.status() == AuthorityStatus::Active
                     && a.has_upstream_root()
                     && !a.upstream_tainted
+                    && !a.is_to_be_replaced()
                     && a.id != id
             })
             .map(|a| activate_at(a))
@@ -309,7 +311,10 @@ impl Driver {
     }
 
     fn check_shared(&self) -> Result<(), Status> {
-        match self.ca_keys.has_token() && self.ca_keys.shares(self.state.local().cluster()) {
+        let scope = self.state.local().cluster().authority_scope();
+        match self.ca_keys.has_token()
+            && matches!(scope, AuthorityScope::Shared | AuthorityScope::Unspecified)
+        {
             true => Ok(()),
             false => Err(Status::failed_precondition(
                 "an offline CA certifies one key for all nodes, so it needs an HSM that they share; see \

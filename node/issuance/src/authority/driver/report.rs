@@ -8,7 +8,7 @@ use chancery_raft_store::model::AuthorityKind;
 use chancery_telemetry::rfc3339;
 
 use super::StepError;
-use crate::authority::conditions::Lasting;
+use crate::authority::lasting::Lasting;
 use crate::authority::plan::{self, Missing, Overdue, PlanInput, Step};
 
 /// A problem that lasts this long is logged as a warning. At a start there is no leader and no token

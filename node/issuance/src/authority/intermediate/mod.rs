@@ -28,7 +28,8 @@ use tokio::time::Instant;
 
 pub use self::peer::Certifier;
 use self::plan::{Failures, Held, PlanInput, Step};
-use super::{CaKeys, chain_of, change, key_ref};
+use super::ca_keys::{CaKeys, chain_of, key_ref};
+use super::feed::change;
 use crate::issue::{
     CertificateRequest, Draw, IssueError, IssuedCertificate, Subject, X509Authority,
     prepare_certificate,

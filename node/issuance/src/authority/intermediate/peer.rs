@@ -26,7 +26,7 @@ use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
 
 use super::{CertifyError, plan};
-use crate::authority::CaKeys;
+use crate::authority::ca_keys::CaKeys;
 use crate::issue::{Draw, X509Authority};
 
 /// Time limit for a member's answer; then the next one is asked.

@@ -310,7 +310,8 @@ impl Cluster {
             leader: believes,
             scope: node.directory.cluster().authority_scope(),
             token,
-            tokenless: BTreeSet::new(),
+            copies: false,
+            is_barred: false,
             kinds: KINDS.to_vec(),
             upstream: false,
             upstream_away: false,
@@ -325,7 +326,10 @@ impl Cluster {
                 .flatten()
                 .filter_map(|s| node.directory.intent(s).cloned())
                 .collect(),
-            seen: seen.collect(),
+            members: Provers {
+                seen: seen.collect(),
+                ..Provers::default()
+            },
             usable: node
                 .usable
                 .iter()
@@ -346,7 +350,9 @@ impl Cluster {
     /// One planning interval of a node.
     fn turn(&mut self, id: u64, believes: bool, calm: bool) {
         let input = self.input(id, believes);
-        for step in plan(&input) {
+        let mut steps = plan(&input);
+        steps.extend(activations_for_new_scope(&input));
+        for step in steps {
             let Some(command) = self.carry_out(id, &step) else {
                 continue;
             };
@@ -361,7 +367,7 @@ impl Cluster {
                     };
                     Some(Known {
                         moves: slot.before.is_some(),
-                        required: input.seen_within(600).collect(),
+                        required: input.members.seen_within(600).collect(),
                         active: slot.active().cloned(),
                         next: next.clone(),
                         at: input.now,
@@ -621,6 +627,19 @@ impl Cluster {
             moved - START
         );
     }
+}
+
+/// What the planner of rotations adds when all verifiers have confirmed.
+fn activations_for_new_scope(input: &PlanInput) -> Vec<Step> {
+    let activation = |&kind: &AuthorityKind| {
+        let slot = Slot::of(input, kind);
+        let next = slot
+            .next()
+            .filter(|next| input.now >= learned_at(next) && slot.unproved(next).is_empty())?;
+        let id = next.id.clone();
+        (slot.active().is_none() && slot.before.is_some()).then_some(Step::Activate { kind, id })
+    };
+    input.kinds.iter().filter_map(activation).collect()
 }
 
 fn lives(seed: u64, keys: Keys, lives: i64) -> Cluster {

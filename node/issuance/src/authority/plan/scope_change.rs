@@ -1,13 +1,13 @@
 //! Changes between shared authorities and authorities of each node.
 
 use std::borrow::Borrow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityScope, AuthorityStatus};
 
-use super::super::nodes;
-use super::thresholds::{is_current, learned_at, provers_seen_within};
-use super::{PlanInput, Step, signs_shared};
+use super::provers::nodes;
+use super::thresholds::{is_current, provers_seen_within};
+use super::{PlanInput, Provers, Step};
 
 /// What a change of scope still waits for, for one kind of authority.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,21 +18,18 @@ pub enum Left {
     Proofs(BTreeSet<u64>),
     /// These members have no active authority of their own.
     Own(BTreeSet<u64>),
-    /// Agents receive the new authority until this Unix second.
-    Learning(i64),
+    /// Verifiers have to receive the new authority.
+    Learning,
     /// Number of authorities of the other scope that are still active or prepared.
     Retiring(usize),
 }
 
-/// What is left until only authorities of the scope sign; `None` if the change is complete. `seen`
-/// holds members and how many seconds ago they were seen, `tokenless` members whose keys are not in
-/// a token.
+/// What is left until only authorities of the scope sign; `None` if the change is complete.
 pub fn left(
     authorities: &[impl Borrow<Authority>],
     kind: AuthorityKind,
     scope: AuthorityScope,
-    seen: &BTreeMap<u64, i64>,
-    tokenless: &BTreeSet<u64>,
+    members: &Provers,
     now: i64,
 ) -> Option<Left> {
     if scope == AuthorityScope::Unspecified {
@@ -50,29 +47,24 @@ pub fn left(
     let signs =
         |a: &&&Authority| a.status() == AuthorityStatus::Active && !a.tainted && is_current(a, now);
     if scope == AuthorityScope::PerNode {
-        let lately = seen
-            .iter()
-            .filter(|(_, ago)| **ago <= provers_seen_within(None));
-        let without: BTreeSet<u64> = lately
-            .map(|(id, _)| *id)
+        let without: BTreeSet<u64> = members
+            .seen_within(provers_seen_within(None))
             .filter(|id| !of_kind.iter().any(|a| a.node_id == *id && signs(&a)))
             .collect();
         if !without.is_empty() {
-            let preparing = |id: &u64| {
+            let has_prepared = |id: &u64| {
                 let mut own = of_kind.iter().filter(|a| a.node_id == *id);
-                own.find(|a| a.status() == AuthorityStatus::Prepared && is_current(a, now))
-                    .map(|a| learned_at(a))
+                own.any(|a| a.status() == AuthorityStatus::Prepared && is_current(a, now))
             };
-            let known_at: Option<Vec<i64>> = without.iter().map(preparing).collect();
-            return Some(match known_at.and_then(|at| at.into_iter().max()) {
-                Some(at) if at > now => Left::Learning(at),
-                _ => Left::Own(without),
+            return Some(match without.iter().all(has_prepared) {
+                true => Left::Learning,
+                false => Left::Own(without),
             });
         }
         // The node has just started and has not seen any member.
         return Some(Left::Retiring(others));
     }
-    let mut shared = of_kind.iter().filter(|a| a.node_id == 0);
+    let mut shared = of_kind.iter().filter(|a| !a.is_outside(scope));
     if shared.clone().any(|a| signs(&a)) {
         return Some(Left::Retiring(others));
     }
@@ -81,15 +73,9 @@ pub fn left(
     let Some(next) = next else {
         return Some(Left::Key);
     };
-    let unproved: BTreeSet<u64> = seen
-        .iter()
-        .filter(|(_, ago)| **ago <= provers_seen_within(None))
-        .map(|(id, _)| *id)
-        .filter(|id| signs_shared(kind, *id, tokenless))
-        .filter(|id| !next.proved_by.contains(id))
-        .collect();
+    let unproved = members.missing(next, provers_seen_within(None));
     if unproved.is_empty() {
-        Some(Left::Learning(learned_at(next)))
+        Some(Left::Learning)
     } else {
         Some(Left::Proofs(unproved))
     }
@@ -97,12 +83,11 @@ pub fn left(
 
 impl Left {
     /// A sentence for operators.
-    pub fn sentence(&self, kind: AuthorityKind, now: i64) -> String {
+    pub fn sentence(&self, kind: AuthorityKind) -> String {
         let kind = kind.title();
         let what = match self {
             Self::Key => {
-                "the key that nodes will share is not made yet: the leader makes it in its token"
-                    .to_owned()
+                "the key that nodes will share is not made yet: the leader makes it".to_owned()
             }
             Self::Proofs(ids) => {
                 let rest = "not signed with the key that nodes will share";
@@ -113,10 +98,7 @@ impl Left {
                 "has no authority of its own that signs",
                 "have no authorities of their own that sign",
             ),
-            Self::Learning(at) => {
-                let left = at.saturating_sub(now).max(0);
-                format!("agents learn of the new authority for {left} s more")
-            }
+            Self::Learning => "verifiers have yet to learn of the new authority".to_owned(),
             Self::Retiring(1) => {
                 "one authority of the other scope is about to sign no more".to_owned()
             }
@@ -134,7 +116,7 @@ fn outside<'a>(
     scope: AuthorityScope,
 ) -> impl Iterator<Item = &'a &'a Authority> {
     authorities.iter().filter(move |a| {
-        let outside = (a.node_id != 0) != (scope == AuthorityScope::PerNode);
+        let outside = a.is_outside(scope);
         let status = a.status();
         outside && matches!(status, AuthorityStatus::Active | AuthorityStatus::Prepared)
     })
@@ -146,14 +128,7 @@ pub(super) fn retire(input: &PlanInput, kind: AuthorityKind) -> Option<Step> {
         return None;
     }
     let authorities: Vec<&Authority> = input.authorities.iter().collect();
-    match left(
-        &authorities,
-        kind,
-        input.scope,
-        &input.seen,
-        &input.tokenless,
-        input.now,
-    )? {
+    match left(&authorities, kind, input.scope, &input.members, input.now)? {
         Left::Retiring(_) => {}
         _ => return None,
     }

@@ -16,7 +16,10 @@ fn input(scope: AuthorityScope) -> PlanInput {
         now: NOW,
         up_for: 1_000,
         scope_for: 10,
-        seen: [(1, 0), (2, 0), (3, 0)].into(),
+        members: Provers {
+            seen: [(1, 0), (2, 0), (3, 0)].into(),
+            ..Provers::default()
+        },
         ..PlanInput::default()
     }
 }
@@ -88,13 +91,11 @@ fn plan_scope_per_node_each_node_begins_own_key() {
 }
 
 #[test]
-fn plan_own_authority_activates_when_known_to_agents() {
+fn plan_own_authority_activates_at_the_latest_by_the_schedule() {
     let shared = |age| authority(0, Active, age, &[1, 2, 3]);
     let next = |age| authority(1, Prepared, age, &[1]);
-    let s = with(PerNode, vec![shared(1_000), next(KNOWN - 1)]);
-    assert_eq!(plan(&s), []);
     let s = with(PerNode, vec![shared(1_000), next(KNOWN)]);
-    assert_eq!(plan(&s), [activates("1-Prepared")]);
+    assert_eq!(plan(&s), [], "the leader's planner asks the verifiers");
     let s = with(PerNode, vec![shared(LIFE), next(0)]);
     assert!(
         plan(&s).contains(&activates("1-Prepared")),
@@ -118,7 +119,7 @@ fn plan_all_nodes_have_own_retires_shared() {
     all[2].set_status(Prepared);
     let mut s = with(PerNode, all);
     assert_eq!(plan(&s), [], "node 3 signs with the shared one");
-    s.seen.insert(3, 601);
+    s.members.seen.insert(3, 601);
     assert_eq!(plan(&s), [retires(&["0-Active"])], "it is gone");
 }
 
@@ -138,24 +139,31 @@ fn plan_scope_shared_waits_for_every_proof() {
     assert_eq!(plan(&s), [begins("x509", 1)]);
     all.push(authority(0, Prepared, KNOWN, &[1, 2]));
     let mut s = with(Shared, all.clone());
-    assert_eq!(plan(&s), [], "node 3 has not signed with it");
-    s.seen.insert(3, 601);
-    assert_eq!(plan(&s), [activates("0-Prepared")]);
-    all[3].proved_by.push(3);
-    let mut s = with(Shared, all.clone());
-    assert_eq!(plan(&s), [activates("0-Prepared")]);
-    s.now -= 1;
-    assert_eq!(plan(&s), [], "agents do not know it yet");
+    let left_of =
+        |s: &PlanInput| left(&s.authorities, AuthorityKind::X509, Shared, &s.members, NOW);
+    assert_eq!(left_of(&s), Some(Left::Proofs([3].into())));
+    s.members.seen.insert(3, 601);
+    assert!(matches!(left_of(&s), Some(Left::Learning)));
+    assert_eq!(plan(&s), [], "the leader's planner asks the verifiers");
     all[3].set_status(Active);
     let s = with(Shared, all);
     assert_eq!(plan(&s), [retires(&["1-Active", "2-Active", "3-Active"])]);
 }
 
 #[test]
+fn plan_early_rotation_after_outage_of_the_upstream_begins_key() {
+    let mut active = authority(0, Active, 1_000, &[1, 2, 3]);
+    active.set_goal(chancery_raft_store::model::Goal::Replace);
+    let mut s = with(Shared, vec![active]);
+    s.upstream_away = true;
+    assert_eq!(plan(&s), [begins("x509", 1)]);
+}
+
+#[test]
 fn plan_returning_node_begins_own_key() {
     let mut s = with(Shared, own([1, 2, 3], Active));
     (s.me, s.leader) = (4, false);
-    s.seen.insert(4, 0);
+    s.members.seen.insert(4, 0);
     assert_eq!(plan(&s), [begins("x509/node-4", 1)]);
     s.authorities
         .push(authority(0, Active, 1_000, &[1, 2, 3, 4]));
@@ -175,7 +183,7 @@ fn plan_returning_node_begins_own_key() {
 #[test]
 fn plan_without_token_proves_x509_only() {
     let mut s = with(Shared, own([1, 2, 3], Active));
-    (s.token, s.tokenless) = (false, [1].into());
+    (s.token, s.members.tokenless) = (false, [1].into());
     assert_eq!(plan(&s), []);
     s.authorities.push(authority(0, Prepared, 0, &[2]));
     let proves = Step::Prove {
@@ -183,8 +191,7 @@ fn plan_without_token_proves_x509_only() {
         id: "0-Prepared".into(),
     };
     assert_eq!(plan(&s), [proves]);
-    let left_of =
-        |s: &PlanInput, kind| left(&s.authorities, kind, Shared, &s.seen, &s.tokenless, NOW);
+    let left_of = |s: &PlanInput, kind| left(&s.authorities, kind, Shared, &s.members, NOW);
     let unproved = Left::Proofs([1, 3].into());
     assert_eq!(left_of(&s, AuthorityKind::X509), Some(unproved));
     for authority in &mut s.authorities {
@@ -202,9 +209,8 @@ fn plan_without_token_proves_x509_only() {
         Some(Left::Proofs([3].into()))
     );
     s.authorities[3].proved_by.push(3);
-    s.now += KNOWN;
-    let activates = activates_of(AuthorityKind::Jwt, "0-Prepared");
-    assert_eq!(jwt(&s), [activates], "it is not waited for");
+    let left = left_of(&s, AuthorityKind::Jwt);
+    assert!(matches!(left, Some(Left::Learning)), "it is not waited for");
 }
 
 #[test]
@@ -227,15 +233,8 @@ fn plan_intent_of_old_scope_is_abandoned() {
 fn sentence_describes_remaining_work() {
     let told = |scope, authorities: &[Authority]| {
         let s = input(scope);
-        left(
-            authorities,
-            AuthorityKind::X509,
-            scope,
-            &s.seen,
-            &s.tokenless,
-            NOW,
-        )
-        .map(|left| left.sentence(AuthorityKind::X509, NOW))
+        left(authorities, AuthorityKind::X509, scope, &s.members, NOW)
+            .map(|left| left.sentence(AuthorityKind::X509))
     };
     let shared = authority(0, Active, 1_000, &[1, 2, 3]);
     let none: [Authority; 0] = [];
@@ -259,13 +258,11 @@ fn sentence_describes_remaining_work() {
     let coming: Vec<_> = coming.into_iter().chain(all[1..].to_vec()).collect();
     assert_eq!(
         told(PerNode, &coming).as_deref(),
-        Some("X.509: agents learn of the new authority for 9 s more")
+        Some("X.509: verifiers have yet to learn of the new authority")
     );
     assert_eq!(
         told(Shared, &all[..3]).as_deref(),
-        Some(
-            "X.509: the key that nodes will share is not made yet: the leader makes it in its token"
-        )
+        Some("X.509: the key that nodes will share is not made yet: the leader makes it")
     );
     let mut proved = all[..3].to_vec();
     proved.push(authority(0, Prepared, 0, &[2]));

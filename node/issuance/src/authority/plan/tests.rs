@@ -14,7 +14,10 @@ fn input(shared: bool) -> PlanInput {
         time: ClusterTime::steady(NOW * 1_000),
         up_for: 1_000,
         scope_for: 1_000,
-        seen: [(1, 0), (2, 0), (3, 0)].into(),
+        members: Provers {
+            seen: [(1, 0), (2, 0), (3, 0)].into(),
+            ..Provers::default()
+        },
         ..PlanInput::default()
     }
 }
@@ -79,7 +82,7 @@ fn plan_leader_begins_no_key_others_do_in_turn() {
     assert!(begins(2, 35, &s));
     assert!(!begins(3, 39, &s));
     assert!(begins(3, 40, &s));
-    s.seen.insert(1, 6);
+    s.members.seen.insert(1, 6);
     assert!(begins(2, 30, &s), "nobody is before it");
     // An intent was cancelled: the waiting time counts from there.
     s = input(true);
@@ -140,7 +143,7 @@ fn plan_open_intent_is_abandoned_only_if_its_node_is_gone() {
     assert_eq!(x509(&s), [], "node 2 is here");
     s.intents = vec![intent(2, 1, NOW - 601)];
     assert_eq!(x509(&s).first(), Some(&abandon), "and cannot make it");
-    s.seen.insert(2, 6);
+    s.members.seen.insert(2, 6);
     s.intents = vec![intent(2, 1, NOW - 31)];
     assert_eq!(x509(&s), [abandon]);
     s.intents = vec![intent(2, 1, s.now - 5)];
@@ -169,7 +172,7 @@ fn plan_first_authority_activates_after_proofs_or_delay() {
         [activate("a")],
         "node 3 may have no token"
     );
-    s.seen.insert(3, 601);
+    s.members.seen.insert(3, 601);
     s.authorities = vec![first(&[1, 2], 0)];
     assert_eq!(
         x509(&s),
@@ -314,11 +317,11 @@ fn plan_sixth_of_lifetime_left_activates_proved_successor() {
     assert_eq!(x509(&s), [], "not the leader");
     s.leader = true;
     s.up_for = 4;
-    s.seen = [(1, 0)].into();
+    s.members.seen = [(1, 0)].into();
     assert_eq!(x509(&s), [], "who has just started has seen nobody yet");
     let mut s = ready(LIFE / 6, &[1, 2]);
     assert_eq!(x509(&s), []);
-    s.seen.insert(3, 601);
+    s.members.seen.insert(3, 601);
     assert_eq!(x509(&s), [activate("b")], "a dead node blocks nothing");
 }
 
@@ -346,7 +349,7 @@ fn plan_expired_authority_successor_needs_one_proof() {
     let mut s = late(0);
     add_next(&mut s, &[1, 2], 100);
     assert_eq!(x509(&s), [activate("b")]);
-    s.seen = [(1, 6), (2, 6), (3, 0)].into();
+    s.members.seen = [(1, 6), (2, 6), (3, 0)].into();
     assert_eq!(x509(&s), [], "nobody that can is there");
 }
 
@@ -521,7 +524,7 @@ fn stalled_successor_missing_or_unproved_for_a_minute_is_reported() {
     });
     assert_eq!(missing(&s), None);
     s.now += 70;
-    s.seen.insert(3, 6);
+    s.members.seen.insert(3, 6);
     assert_eq!(missing(&s), Some(Missing::Proofs([2].into())));
     s.leader = false;
     assert_eq!(missing(&s), None);

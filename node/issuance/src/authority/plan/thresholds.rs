@@ -11,13 +11,13 @@ const PREPARE_BEFORE_MAX: i64 = 30 * DAY;
 /// The successor becomes active at most this long before the expiry.
 const ACTIVATE_BEFORE_MAX: i64 = 7 * DAY;
 /// Time for agents to receive a new authority: three polls of a stock agent.
-pub(super) const LEARNING: i64 = 15;
+pub const LEARNING: i64 = 15;
 /// Members that were seen within this time must prove a shared key before it signs.
-pub(in crate::authority) const PROVERS_SEEN_WITHIN: i64 = 600;
+pub const PROVERS_SEEN_WITHIN: i64 = 600;
 /// An intent of an unreachable node is cancelled after this time.
 const INTENT_PATIENCE: i64 = 30;
 /// A node that was not seen for this long is unreachable.
-pub(super) const PRESENT_WITHIN: i64 = 5;
+pub const PRESENT_WITHIN: i64 = 5;
 
 fn life(authority: &Authority) -> i64 {
     authority
@@ -46,7 +46,7 @@ pub fn activate_at(authority: &Authority) -> i64 {
 }
 
 /// How long its successor is in the trust bundle before it signs, in a scheduled rotation.
-pub(in crate::authority) fn notice(authority: &Authority) -> i64 {
+pub fn notice(authority: &Authority) -> i64 {
     activate_at(authority) - prepare_at(authority)
 }
 
@@ -104,7 +104,7 @@ fn scaled(active: Option<&Authority>, most: i64) -> i64 {
 
 /// Whether an authority is valid at `now`. One that starts much later was created while clocks were
 /// wrong.
-pub(super) fn is_current(authority: &Authority, now: i64) -> bool {
+pub fn is_current(authority: &Authority, now: i64) -> bool {
     authority.expires_at > now && !authority.is_from_future(now)
 }
 

@@ -17,7 +17,7 @@ use chancery_transport::{RetainedIdentity, TlsState};
 
 use super::stored::{StoredSvid, SvidFolder};
 use super::{INTERVAL, find};
-use crate::authority::Issuer;
+use crate::authority::issuer::Issuer;
 
 /// Enough for 30 days with a new root every six hours.
 const RETAINED_MAX: usize = 128;

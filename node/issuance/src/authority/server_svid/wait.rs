@@ -31,7 +31,8 @@ pub(super) fn seconds(
         return 0;
     }
     let until = match served.is_some_and(|a| a.tainted) {
-        true => made_at(next) + LEARNING_TAINTED,
+        // Below a root that is itself new, a certificate is not backdated.
+        true => made_at(next).min(next.activated_at.unwrap_or(i64::MAX)) + LEARNING_TAINTED,
         false => learned_at(next),
     };
     // If every node closed its port, agents could not connect to learn the new root.

@@ -130,7 +130,16 @@ impl Follower<'_> {
         let (attached, address) = match self.attach(servers).await {
             Ok(attached) => attached,
             Err(status) if status.code() == Code::Unimplemented => return End::NoPush,
-            Err(status) => return End::Trouble(refused(parent, &status)),
+            Err(status) => {
+                // After a theft at the parent, this node's SVID may not count for a while. The bundle is public.
+                if status.code() == Code::PermissionDenied
+                    && let Ok(bundle) = servers.call(get_bundle).await
+                    && let Err(end) = self.hand_on(&bundle, None).await
+                {
+                    return end;
+                }
+                return End::Trouble(refused(parent, &status));
+            }
         };
         tracing::info!(%address, "attached to the parent");
         let end = self.stay(attached).await;
@@ -169,6 +178,7 @@ impl Follower<'_> {
                 let received = self.received.receive(&mut bundles, changes);
                 received.map_err(Status::unavailable)?;
                 let bundle = bundles.pop().unwrap_or_default();
+                *chancery_base::lock(&self.parent.stolen_roots) = answer.stolen_root_ids;
                 if let Err(end) = self.hand_on(&bundle, answer.confirmed).await {
                     return Ok(end);
                 }
@@ -217,6 +227,7 @@ impl Follower<'_> {
                 ids: keys_in_use.trusted_root_ids,
             }),
             held_bundles: None,
+            bundle_sequence: keys_in_use.bundle_sequence,
         }
     }
 

@@ -65,6 +65,8 @@ pub struct Parent {
     version: String,
     local_cluster: ReadLocalCluster,
     identity: Identity,
+    /// From the parent's last response.
+    stolen_roots: std::sync::Mutex<Vec<String>>,
 }
 
 impl Parent {
@@ -110,6 +112,7 @@ impl Parent {
             Arc::clone(&local_cluster),
         )?;
         Ok(Self {
+            stolen_roots: std::sync::Mutex::default(),
             trust_domain,
             name: settings.name,
             version,
@@ -164,6 +167,10 @@ impl fmt::Debug for Parent {
 impl Upstream for Parent {
     fn kind(&self) -> &'static str {
         "parent"
+    }
+
+    fn stolen_roots(&self) -> Vec<String> {
+        chancery_base::lock(&self.stolen_roots).clone()
     }
 
     async fn reach(&self) -> Result<(), UpstreamError> {

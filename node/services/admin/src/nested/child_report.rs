@@ -72,6 +72,7 @@ impl ChildReport {
                     .trusted_roots
                     .map(|roots| TrustedRoots { ids: roots.ids })
                     .filter(TrustedRoots::is_within_limits),
+                bundle_sequence: request.bundle_sequence,
                 ..Child::default()
             },
             jwt_key_ids: request.jwt_key_ids,
@@ -99,7 +100,9 @@ impl ChildReport {
     }
 
     pub(super) fn has_same_roots(&self, other: &Self) -> bool {
-        self.root_ids == other.root_ids && self.child.trusted_roots == other.child.trusted_roots
+        self.root_ids == other.root_ids
+            && self.child.trusted_roots == other.child.trusted_roots
+            && self.child.bundle_sequence == other.child.bundle_sequence
     }
 
     /// Whether the report differs from the recorded state, or the last contact is too long ago.
@@ -176,6 +179,11 @@ impl ChildReport {
                 .trusted_roots
                 .clone()
                 .filter(|_| directory.cluster().is_upgraded()),
+            bundle_sequence: self
+                .child
+                .bundle_sequence
+                .filter(|_| directory.cluster().is_upgraded())
+                .map(|reported| directory.awaited_bundle_up_to(reported)),
             ..self.child.clone()
         }
     }

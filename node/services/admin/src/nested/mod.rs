@@ -236,6 +236,7 @@ impl Attachment {
             bundle: before.is_none().then(|| own.version.message().clone()),
             bundle_change: before.map(|before| own.change_since(before)),
             confirmed: Some(self.is_confirmed),
+            stolen_root_ids: self.service.state.local().stolen_roots().cloned().collect(),
         })
     }
 

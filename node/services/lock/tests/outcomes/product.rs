@@ -746,6 +746,7 @@ pub(crate) fn restore(cluster: &mut Cluster, backup: &Backup) {
             ca: DAY,
         },
         lacks_shared_keys: false,
+        keeps_own_disk: true,
     };
     epoch::begin_from_replay(
         &store,

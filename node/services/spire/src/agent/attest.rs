@@ -295,10 +295,7 @@ async fn sign(
             .token
             .map_or_else(Vec::new, |t| t.sha256().to_vec()),
         holder: None,
-        return_key: match attestation.can_reattest {
-            true => Vec::new(),
-            false => returns::key_of(&csr),
-        },
+        return_key: returns::key_of(&csr),
         origin: attestation.origin.map(Box::new),
     };
     let write = Box::pin(async {

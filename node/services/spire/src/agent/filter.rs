@@ -141,6 +141,7 @@ mod tests {
             can_reattest: true,
             agent_version: "1.2.3".into(),
             origin: None,
+            downstream_keys: Vec::new(),
         }
     }
 

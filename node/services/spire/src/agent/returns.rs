@@ -117,7 +117,7 @@ fn sha256(key: &PublicKey) -> Vec<u8> {
     digest(&SHA256, key.spki_der()).as_ref().to_vec()
 }
 
-/// Whether an authority of this cluster that is not tainted signed the chain at the Unix second `at`.
+/// Whether an authority of this cluster that is neither tainted nor stolen signed the chain at the Unix second `at`.
 ///
 /// A root that an administrator has added counts for the SVIDs that it signed itself, as it does for calls. That is
 /// how a restored cluster accepts the SVIDs of an authority that is newer than its backup.
@@ -126,7 +126,9 @@ fn is_of_trusted_authority(service: &AgentService, chain: &[Vec<u8>], at: i64) -
         let directory = service.state.local();
         let own = directory
             .authorities_of(AuthorityKind::X509)
-            .filter(|a| !a.tainted && a.status() != AuthorityStatus::Revoked)
+            .filter(|a| {
+                !a.tainted && !directory.is_stolen(a) && a.status() != AuthorityStatus::Revoked
+            })
             .map(|authority| authority.certificate.clone());
         let added = directory
             .federation()

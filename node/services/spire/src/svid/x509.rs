@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use chancery_admission::call::{actor, allowance, calling_agent, deadline};
 use chancery_admission::pacing::Admission;
 use chancery_api::chancery::signing::v1::{BatchSignX509svidRequest, EntryKey, signing_server};
@@ -16,6 +17,7 @@ use chancery_identity::csr::{Csr, CsrError};
 use chancery_identity::key::PublicKey;
 use chancery_issuance::authority::X509Svid;
 use chancery_issuance::signing::{Holder, Sealed, Signing};
+use chancery_raft_store::command::{Actor, Command, NoteDownstreamKey};
 use chancery_raft_store::model::{AuthorityKind, Entry};
 use futures::StreamExt;
 use tonic::{Request, Response, Status};
@@ -68,7 +70,7 @@ impl SvidService {
         };
         let signed = futures::stream::iter(items.into_iter().zip(entries))
             .chunks(run_length)
-            .map(|run| sign_run(self, &signing, &admission, run))
+            .map(|run| sign_run(self, agent.path(), &signing, &admission, run))
             .buffered(SIGNING_MAX)
             .concat()
             .await;
@@ -95,6 +97,28 @@ impl SvidService {
             seen::set_versions(response.metadata_mut(), &versions);
         }
         Ok(response)
+    }
+
+    /// The SVID of a stolen authority gives no right, so a downstream server is recognised by its key meanwhile.
+    async fn note_downstream_key(
+        &self,
+        agent_path: &str,
+        entry: &Entry,
+        key: &PublicKey,
+    ) -> Result<(), Status> {
+        if !entry.downstream || !self.state.local().signs_with_stolen_ca() {
+            return Ok(());
+        }
+        let note = NoteDownstreamKey {
+            agent_path: agent_path.to_owned(),
+            key_sha256: digest(&SHA256, key.spki_der()).as_ref().to_vec(),
+        };
+        Box::pin(
+            self.state
+                .write(&Actor::automatic(), Command::NoteDownstreamKey(note)),
+        )
+        .await
+        .map(drop)
     }
 
     /// SPIRE's agent names the SPIFFE ID of its copy of the entry, but does not check the SVID: it would give
@@ -126,6 +150,7 @@ fn version(entry: &Result<Arc<Entry>, Status>) -> EntryVersion {
 /// Signs items one after the other in one slot. Between two runs, other calls may sign.
 async fn sign_run(
     service: &SvidService,
+    agent_path: &str,
     signing: &Signing<'_>,
     admission: &Admission<'_>,
     run: Vec<(Item, Result<Arc<Entry>, Status>)>,
@@ -133,7 +158,13 @@ async fn sign_run(
     let svids = run.len();
     let (mut signed, mut slot) = (Vec::with_capacity(svids), None);
     for (item, entry) in run {
-        let svid = item.sign(service, signing, entry, admission.slot_in(&mut slot, svids));
+        let svid = item.sign(
+            service,
+            agent_path,
+            signing,
+            entry,
+            admission.slot_in(&mut slot, svids),
+        );
         signed.push(svid.await);
     }
     signed
@@ -162,6 +193,7 @@ impl Item {
     async fn sign(
         self,
         service: &SvidService,
+        agent_path: &str,
         signing: &Signing<'_>,
         entry: Result<Arc<Entry>, Status>,
         slot: impl Future<Output = Result<(), Status>>,
@@ -175,12 +207,18 @@ impl Item {
                 service.check_requested_id(&csr, &entry)?;
                 slot.await?;
                 csr.verify_signature().map_err(invalid)?;
+                service
+                    .note_downstream_key(agent_path, &entry, csr.public_key())
+                    .await?;
                 signing.workload_x509(entry, csr.public_key()).await
             }
             Self::Key(item) => {
                 let key = PublicKey::from_spki_der(&item.public_key)
                     .map_err(|e| Status::invalid_argument(format!("public_key: {e}")))?;
                 slot.await?;
+                service
+                    .note_downstream_key(agent_path, &entry, &key)
+                    .await?;
                 signing.workload_x509(entry, &key).await
             }
         };

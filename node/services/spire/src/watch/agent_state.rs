@@ -112,6 +112,11 @@ impl AgentState {
         self
     }
 
+    /// Sequence number of the cluster's own bundle, if the agent receives that.
+    pub(super) fn bundle_sequence(&self) -> Option<u64> {
+        Some(self.own.as_ref()?.version.message().sequence_number)
+    }
+
     /// Digest of everything but the index.
     pub(super) fn digest(&self) -> Vec<u8> {
         let mut context = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);

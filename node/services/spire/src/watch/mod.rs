@@ -140,6 +140,7 @@ impl Watch for WatchService {
             first: Some(first),
             agent_state: None,
             parts: VecDeque::new(),
+            sent_bundle: None,
         };
         let updates = futures::stream::try_unfold(subscription, |mut subscription| async {
             let update = subscription.next().await?;
@@ -174,6 +175,8 @@ struct Subscription {
     agent_state: Option<AgentState>,
     /// Parts of the last update that are still to be sent.
     parts: VecDeque<api::Update>,
+    /// The index of an update that the agent has yet to confirm, and the sequence number of the trust bundle then.
+    sent_bundle: Option<(u64, u64)>,
 }
 
 impl Subscription {
@@ -201,6 +204,9 @@ impl Subscription {
                 request = self.requests.message() => match request {
                     Ok(Some(request)) => {
                         self.watcher().record_acknowledged(request.feed_index);
+                        if let Some((_, sequence)) = self.sent_bundle.take_if(|(index, _)| *index <= request.feed_index) {
+                            self.stream.contact.confirm_bundle(sequence);
+                        }
                         self.stream.contact.report(&request.conditions);
                         if let Some(held) = request.held {
                             self.reporting.holds(held.key_ids);
@@ -234,6 +240,9 @@ impl Subscription {
         self.parts = match self.first.take() {
             Some(first) if !first.holds.is_empty() && first.holds == now.digest() => {
                 // The agent is up to date; this update without content says so.
+                self.stream
+                    .contact
+                    .confirm_bundle(now.bundle_sequence().unwrap_or(0));
                 let update = api::Update {
                     feed_index: now.feed_index,
                     holds: first.holds,
@@ -250,6 +259,13 @@ impl Subscription {
                 )
                 .into(),
         };
+        // The earliest update with this bundle counts, because an agent may never catch up with the latest one.
+        let is_new = |sequence: &u64| {
+            !self.parts.is_empty() && self.sent_bundle.is_none_or(|(_, sent)| sent != *sequence)
+        };
+        if let Some(sequence) = now.bundle_sequence().filter(is_new) {
+            self.sent_bundle = Some((now.feed_index, sequence));
+        }
         self.watcher()
             .record_evaluated(now.feed_index, !self.parts.is_empty());
         self.agent_state = Some(now);

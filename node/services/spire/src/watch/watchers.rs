@@ -305,6 +305,7 @@ impl FeedChanges {
             | ChangeKind::StateReplaced => self.for_all = true,
             ChangeKind::AuthoritySet(_)
             | ChangeKind::AuthorityRemoved(_)
+            | ChangeKind::RotationChanged
             | ChangeKind::IssuanceModeSet
             | ChangeKind::AuthorityScopeSet
             | ChangeKind::IntentChanged(_)

@@ -42,7 +42,7 @@ async fn replaced_member_votes_and_serves_agents_only_after_admission() -> anyho
         keys: "disk",
         // A rotation waits for as long as the lost member could still issue.
         extra: &format!(
-            "[issuance]\nstale_issuance_limit = '10s'\n[upstream]\nenrolment_file = {file:?}\n"
+            "[issuance]\nstale_issuance_limit = '10s'\nauthority_scope = 'per-node'\n[upstream]\nenrolment_file = {file:?}\n"
         ),
         ..Options::default()
     })?;

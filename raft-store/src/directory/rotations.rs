@@ -1,0 +1,92 @@
+//! The last rotation, and the authorities whose keys may be stolen.
+
+use std::sync::Arc;
+
+use super::Directory;
+use crate::model::{Authority, AuthorityKind, AuthorityStatus, Member, Rotations};
+
+impl Directory {
+    /// The last rotation and the removed servers.
+    pub fn rotations(&self) -> &Rotations {
+        &self.rotations
+    }
+
+    /// The authorities of all kinds.
+    pub fn all_authorities(&self) -> impl Iterator<Item = &Arc<Authority>> {
+        self.authorities.values()
+    }
+
+    /// Whether what this authority has signed gives no right, because its key may be stolen. Until an upgrade is
+    /// finished, honest holders could not get their rights back, so it counts as before.
+    pub fn is_stolen(&self, authority: &Authority) -> bool {
+        authority.compromised && self.cluster().is_upgraded()
+    }
+
+    /// IDs of the roots in the trust bundle whose keys may be stolen.
+    pub fn stolen_roots(&self) -> impl Iterator<Item = &String> {
+        let own = self
+            .authorities_of(AuthorityKind::X509)
+            .filter(|a| self.is_stolen(a) && a.is_in_bundle());
+        own.map(|a| &a.id).chain(self.federation().stolen_roots())
+    }
+
+    /// DER of the other roots in the trust bundle.
+    pub fn unsuspected_roots(&self) -> Vec<Vec<u8>> {
+        let own = self
+            .authorities_of(AuthorityKind::X509)
+            .filter(|a| !self.is_stolen(a) && a.is_in_bundle());
+        let others = self
+            .federation()
+            .authorities()
+            .filter(|a| a.kind() == AuthorityKind::X509 && !a.compromised);
+        own.map(|a| a.certificate.clone())
+            .chain(others.map(|a| a.der.clone()))
+            .collect()
+    }
+
+    /// IDs of the upstream's roots that have left the bundle, but that hosts may trust at `now` (Unix seconds). A host
+    /// whose SVID has expired does not count.
+    pub fn roots_trusted_by_hosts(&self, now: i64) -> impl Iterator<Item = &String> {
+        let is_alive = move |sequence: &u64| {
+            self.agent_by_sequence(*sequence)
+                .is_some_and(|a| now < a.expires_at)
+        };
+        self.authorities_of(AuthorityKind::X509)
+            .filter(|a| a.has_lost_root && a.must_be_dropped())
+            .filter(move |a| {
+                a.trusted_by
+                    .as_ref()
+                    .is_none_or(|hosts| hosts.sequences.iter().any(is_alive))
+            })
+            .map(|a| &a.upstream_root)
+    }
+
+    /// Whether an invitation or an unused join token exists.
+    pub fn has_invitations_or_tokens(&self) -> bool {
+        !self.join_tokens.is_empty() || self.invitations().next().is_some()
+    }
+
+    /// Whether an X.509 authority signs whose key may be stolen.
+    pub fn signs_with_stolen_ca(&self) -> bool {
+        let mut all = self.authorities_of(AuthorityKind::X509);
+        all.any(|a| self.is_stolen(a) && a.status() == AuthorityStatus::Active)
+    }
+
+    /// The members that a person must confirm before the open rotation gives them new keys.
+    pub fn unconfirmed_members(&self) -> impl Iterator<Item = &Arc<Member>> {
+        let open = self.rotations.after_theft();
+        self.members()
+            .filter(move |member| open.is_some_and(|open| !open.confirms(member)))
+    }
+
+    /// The version of the trust bundle to record for a downstream cluster that has `reported` this one. Only the
+    /// versions count that a rotation waits for, so that other changes of the bundle cause no writes.
+    pub fn awaited_bundle_up_to(&self, reported: u64) -> u64 {
+        self.all_authorities()
+            .filter(|a| a.status() == AuthorityStatus::Prepared || a.must_be_dropped())
+            .filter_map(|a| Some(a.changed?.bundle_sequence))
+            .filter(|awaited| *awaited <= reported)
+            .max()
+            .unwrap_or(0)
+    }
+}

@@ -1,0 +1,92 @@
+//! The record of a rotation. The model of trust runs whole rotations.
+
+use chancery_raft_store::command::{BeginRotation, EndRotation};
+use chancery_raft_store::model::AuthorityStatus::{Active, Revoked};
+use chancery_raft_store::model::{AuthorityKind, Goal, Rotation, RotationReason};
+
+use super::authorities::{authority, begin, draft, name, record};
+use super::*;
+
+fn prepare(world: &mut World, epoch: u64) {
+    world.running_ms += 1_000;
+    world.ok(Command::BeginKey(begin(epoch)));
+    world.ok(record(draft(epoch)));
+}
+
+fn world() -> World {
+    let mut world = super::membership::world(1);
+    prepare(&mut world, 1);
+    world.ok(Command::ActivateAuthority(name(1)));
+    world
+}
+
+fn start(reason: RotationReason) -> Command {
+    Command::BeginRotation(BeginRotation {
+        reason: reason.into(),
+        kinds: vec![AuthorityKind::X509.into()],
+        ..BeginRotation::default()
+    })
+}
+
+fn last(world: &World) -> Rotation {
+    world.ask(|txn| Ok(txn.rotations()?.last)).unwrap()
+}
+
+fn end(world: &World, cancels: bool) -> Command {
+    Command::EndRotation(EndRotation {
+        old_up_to: last(world).old_up_to,
+        retires: last(world).retires,
+        cancels,
+        waived: Vec::new(),
+    })
+}
+
+#[test]
+fn begin_rotation_repeated_joins_the_open_one() {
+    let mut world = world();
+    world.ok(start(RotationReason::Planned));
+    let first = last(&world);
+    prepare(&mut world, 2);
+    world.ok(Command::ActivateAuthority(name(2)));
+
+    world.ok(start(RotationReason::Planned));
+
+    assert_eq!(last(&world), first);
+    assert_eq!(authority(&world, 2).goal(), Goal::Keep);
+}
+
+#[test]
+fn begin_rotation_after_theft_takes_over_and_counts_the_prepared_key() {
+    let mut world = world();
+    world.ok(start(RotationReason::Planned));
+    prepare(&mut world, 2);
+
+    world.ok(start(RotationReason::Compromised));
+
+    assert!(authority(&world, 1).compromised && authority(&world, 2).compromised);
+    assert_eq!(
+        world.refused(start(RotationReason::Planned)),
+        Refusal::Conflict
+    );
+    for cancels in [true, false] {
+        assert_eq!(world.refused(end(&world, cancels)), Refusal::Conflict);
+    }
+}
+
+#[test]
+fn cancel_rotation_works_only_until_the_new_key_signs() {
+    let mut world = world();
+    world.ok(start(RotationReason::Planned));
+    prepare(&mut world, 2);
+    world.ok(end(&world, true));
+    let kept = authority(&world, 1);
+    assert_eq!((kept.status(), kept.goal()), (Active, Goal::Keep));
+    assert_eq!(authority(&world, 2).status(), Revoked);
+
+    world.ok(start(RotationReason::Planned));
+    prepare(&mut world, 3);
+    world.ok(Command::ActivateAuthority(name(3)));
+    assert_eq!(world.refused(end(&world, true)), Refusal::Conflict);
+    world.ok(end(&world, false));
+    assert!(!last(&world).is_open());
+}

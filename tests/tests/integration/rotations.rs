@@ -1,0 +1,30 @@
+//! Rotations that the leader drives, and servers that share keys in files. The steps are in `rotations.sh`.
+
+fn run(scenario: &str) -> anyhow::Result<()> {
+    crate::scenario::run("rotations.sh", scenario)
+}
+
+#[test]
+fn join_with_keys_in_files_changes_no_bundle() -> anyhow::Result<()> {
+    run("one_root")
+}
+
+#[test]
+fn remove_server_retires_its_keys_unless_they_are_gone() -> anyhow::Result<()> {
+    run("removals")
+}
+
+#[test]
+fn rotate_continues_without_its_command_and_its_leader() -> anyhow::Result<()> {
+    run("unattended")
+}
+
+#[test]
+fn rotate_compromised_takes_all_rights_from_the_old_root_at_once() -> anyhow::Result<()> {
+    run("theft")
+}
+
+#[test]
+fn upstream_revoke_right_after_taint_succeeds() -> anyhow::Result<()> {
+    run("upstream")
+}
