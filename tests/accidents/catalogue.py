@@ -180,11 +180,11 @@ def wrong_backup(site, checks, random):
 
 @accident(keys=OWN_ROOTS)
 def rotation_interrupted(site, checks, random):
-    """`rotate -compromised` is killed, alone or with its server, before it activates anything"""
+    """`rotate -compromised` is killed, alone or with its server"""
     server = random.choice(site.servers)
     site.stolen_authorities = server.authorities("active")
     prepared = server.authorities("prepared")
-    command = server.spawn("rotate", "-compromised", "-socketPath", server.socket)
+    command = server.spawn("rotate", "-compromised", *server.confirmations(), "-socketPath", server.socket)
     _takes_effect("a prepared authority", lambda: bool(server.authorities("prepared") - prepared))
     command.kill()
     command.wait()
@@ -200,7 +200,7 @@ def host_misses_rotation(site, checks, random):
     """a host is off during `rotate -compromised -force`"""
     host = site.add_host()
     host.off()
-    said = site.first.call("rotate", "-compromised", "-force", "-wait", "1s", check=False)
+    said = site.first.call("rotate", "-compromised", *site.first.confirmations(), "-force", "-wait", "1s", check=False)
     site.note(said)
     require(checks.active <= site.first.authorities("revoked"), f"the rotation did not finish: {said}")
     if host.name not in said:

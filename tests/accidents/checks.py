@@ -1,6 +1,5 @@
 """What must be true after every round."""
 
-import re
 import time
 from functools import partial
 
@@ -112,11 +111,9 @@ class Checks:
                 require(verdict in said, f"{host.name}, about the earlier token of {identity}: {' '.join(said.split())}")
 
     def _finish_rotation(self):
-        """Runs the commands that status prints, but does not wait for the minted tokens to expire."""
+        """Does not wait for the minted tokens to expire."""
         first = self.site.first
-        causes = " ".join(c["cause"] for c in first.conditions() if c["name"] == COMPROMISED)
-        for command in sorted(set(re.findall("`chancery (rotate .*?)`", causes))):
-            first.call(*command.split(), "-force", "-wait", "1s")
+        first.call("rotate", "-compromised", *first.confirmations(), "-force", "-wait", "1s")
         require(self.site.stolen_authorities <= first.authorities("revoked"), "the continued rotation left a stolen authority")
         self.site.stolen_authorities.clear()
         eventually("a clean status after the rotation", lambda: self._is_clean(first))

@@ -141,6 +141,10 @@ class Server(Machine):
     def authorities(self, status):
         return {a["authority_id"] for a in self.status()["authorities"] if a["status"] == status}
 
+    def confirmations(self):
+        """The flags with which `rotate -compromised` accepts all members."""
+        return [f"-confirmServer={member['id']}" for member in self.status()["members"]]
+
     def wait_ready(self):
         eventually(f"{self.name} to be ready", lambda: self.call("healthcheck"))
 

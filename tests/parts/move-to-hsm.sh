@@ -5,7 +5,7 @@
 # The members have their keys in files, and a token from prepare_hsm.
 move_to_hsm() { # shared or per-node, a host whose agent is off during the move
     local host first=${members[0]} command='migrate shared' revoke
-    [ "$1" = shared ] || command='keeps a root of its own'
+    [ "$1" = shared ] || command='gets a root of its own'
     revoke=$(block runbooks/move-to-an-hsm revokeFileKeys)
     on "$2" systemctl stop chancery-agent
     type_on "$first" 'chancery bundle show >file-roots.pem'
@@ -18,7 +18,7 @@ move_to_hsm() { # shared or per-node, a host whose agent is off during the move
     follow "$first" move-to-an-hsm "$command"
     eventually "$first" 'chancery status | grep "in an HSM; trusted CAs with keys from files"'
 
-    type_on "$first" "if $revoke -kind x509 2>why; then false; fi; cat why; grep 'may not have the new root.*/$2' why"
+    type_on "$first" "if $revoke -kind x509 -wait 20s 2>why; then false; fi; cat why; grep 'the new root.*/$2' why"
     on "$2" systemctl start chancery-agent
     eventually "$2" 'chancery-agent healthcheck'
     # After a restore or a lost node, also of the department, the runbook offers -force. Hosts are always waited for.

@@ -40,6 +40,6 @@ def mounted_bundle() -> None:
 
     SERVERS.add_volumes(1)
     kubectl("-n chancery delete pvc/data-chancery-server-2 pod/chancery-server-2")
-    assert verify(until("SVID from the new member", lambda: mint(2), 300)) not in rotated
+    assert verify(until("SVID from the new member", lambda: mint(2), 300)) in rotated
     SERVERS.kubectl("delete pod verifier --now")
     SERVERS.members()

@@ -74,7 +74,7 @@ class Shape:
         old = roots()
         print(self.remote("rotate"), end="")
         self.check_handshakes()
-        print(self.remote("rotate -compromised"), end="")
+        print(self.remote("rotate -compromised" + "".join(f" -confirmServer {node}" for node in range(1, 10))), end="")
         assert not roots() & old
         self.check_handshakes()
 
