@@ -15,6 +15,11 @@ fn remove_server_retires_its_keys_unless_they_are_gone() -> anyhow::Result<()> {
 }
 
 #[test]
+fn remove_dead_server_of_department_names_the_certificate_that_stays_valid() -> anyhow::Result<()> {
+    run("department_removal")
+}
+
+#[test]
 fn rotate_continues_without_its_command_and_its_leader() -> anyhow::Result<()> {
     run("unattended")
 }

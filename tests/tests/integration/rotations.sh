@@ -53,6 +53,19 @@ removals() {
     eventually verifies 2 web
 }
 
+department_removal() {
+    echo 'issuance.stale_issuance_limit = "10s"' >>extra
+    first
+    at 1 invite department shop -count 2 | set_up 2 join
+    start 2
+    at 2 invite server | set_up 3 join
+    start 3
+    crash 3
+    eventually prints 'unreachable|not answer' at 2 cluster status
+    prints 'old CA certificate stays valid' at 2 cluster remove 2
+    eventually prints 'Rotation.*disk of a removed server' at 2 status
+}
+
 unattended() {
     first; two_more
     host 1 web-1 ''

@@ -374,7 +374,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A rotation has waited for a host, a downstream cluster, a server or an administrator for over a minute, or a scheduled key will soon sign although they have not confirmed it."
-          description: "Start or remove those that the cause names. To continue without them, repeat `chancery rotate` with `-force`."
+          description: "Start or remove those that the cause names, or run the command in the cause."
           runbook_url: docs/runbooks/rotate-an-authority.md#if-it-waits
       - alert: ChanceryCaKeyMissing
         expr: max by (job) (chancery_condition{name="ca_key_missing"}) == 1

@@ -59,7 +59,7 @@ kinds! {
         runbook: "runbooks/a-stolen-ca-key.md#if-it-does-not-finish";
     ROTATION_WAITING: "rotation_waiting", Warning,
         meaning: "A rotation has waited for a host, a downstream cluster, a server or an administrator for over a minute, or a scheduled key will soon sign although they have not confirmed it.",
-        remedy: "Start or remove those that the cause names. To continue without them, repeat `chancery rotate` with `-force`.",
+        remedy: "Start or remove those that the cause names, or run the command in the cause.",
         runbook: "runbooks/rotate-an-authority.md#if-it-waits";
     CA_KEY_MISSING: "ca_key_missing", Warning,
         meaning: "The servers share CA keys in files, and this server has not received one of them. It cannot sign with that key, and its full backups are incomplete.",

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::facts::Facts;
 use crate::planner::{self, Plan, Urgency, Wait};
 use crate::verifiers::{hosts, may_be_online};
-use crate::{RotationService, text};
+use crate::{RotationService, progress, text};
 
 /// The pause after a change. It grows with the time for which nothing has changed.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
@@ -56,7 +56,14 @@ impl RotationService {
             }
             stuck_since = stuck_since.or(Some(began)).filter(|_| !stuck.is_empty());
             let has_lasted = stuck_since.is_some_and(|since| since.elapsed() >= CONDITION_AFTER);
-            ROTATION_WAITING.set("", has_lasted.then(|| stuck.join("; ")));
+            ROTATION_WAITING.set(
+                "",
+                has_lasted.then(|| stuck.join("; ") + &self.how_to_force()),
+            );
+            if self.state.consensus().is_leader() {
+                let now = self.state.settled_clock();
+                lines.extend(text::left_on_disks(&self.state.local(), now));
+            }
             *chancery_base::lock(&self.waits) = lines;
             // A survey of a large fleet takes its time from signing.
             tokio::time::sleep(PAUSE_MIN.max(began.elapsed()).min(IDLE_PAUSE)).await;
@@ -75,6 +82,18 @@ impl RotationService {
     /// To a wrong clock, SVIDs that are in use look expired.
     fn leads(&self) -> bool {
         self.state.consensus().is_leader() && self.state.consensus().checked_now_ms().is_ok()
+    }
+
+    fn how_to_force(&self) -> String {
+        let directory = self.state.local();
+        let open = directory
+            .rotations()
+            .open()
+            .filter(|open| !open.is_forced());
+        String::from_iter(open.map(|open| {
+            let id = progress::id(directory.cluster(), open);
+            format!(". To continue without them: `chancery rotate -resume {id} -force`")
+        }))
     }
 
     fn describe<'a>(&self, facts: &Facts, waits: impl Iterator<Item = &'a Wait>) -> Vec<String> {

@@ -12,7 +12,7 @@ use chancery_issuance::authority::plan::made_at;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::BeginRotation;
 use chancery_raft_store::model::{
-    Authority, AuthorityKind, ClusterTime, Member, Rotation, RotationReason,
+    Authority, AuthorityKind, AuthorityStatus, ClusterTime, Member, Rotation, RotationReason,
 };
 use chancery_raft_store::standing::IdRights;
 
@@ -54,7 +54,7 @@ pub(crate) fn plan(
         kind: kind.as_str().to_owned(),
         authority_ids: directory
             .authorities_of(kind)
-            .filter(|a| is_replaced(a))
+            .filter(|a| is_replaced(a) && a.status() != AuthorityStatus::Revoked)
             .map(|a| a.id.clone())
             .collect(),
     };

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_inspect::{HolderNames, disruption};
+use chancery_issuance::authority::is_trusted;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::{Authority, AuthorityKind};
+use chancery_raft_store::model::{Authority, AuthorityKind, RotationReason};
 use chancery_telemetry::rfc3339;
 
 use crate::facts::{Facts, date_jump};
@@ -70,6 +71,20 @@ pub(crate) fn is_timed(wait: &Wait) -> bool {
             Holder { .. } | OtherHolders(_) | Jobs | Partners | Kubelets | OidcVerifiers
         )
     )
+}
+
+/// Names the keys on the disks of removed servers that the last rotation could not retire, for as long as they are trusted.
+pub(crate) fn left_on_disks(directory: &Directory, now: i64) -> Option<String> {
+    let last = directory.rotations().last.as_ref();
+    let last = last.filter(|last| last.reason() == RotationReason::Removal && !last.is_open())?;
+    let left = directory
+        .all_authorities()
+        .filter(|a| last.replaces(a) && a.has_upstream_root() && is_trusted(directory, a, now));
+    let until = rfc3339(left.map(|a| a.expires_at).max()?);
+    Some(format!(
+        "x509: the disk of a removed server has a key that the upstream CA has certified until {until}. Destroy that disk. \
+         If it may be stolen, run `chancery rotate -compromised`"
+    ))
 }
 
 pub(crate) fn date_warning(jump: i64) -> String {
@@ -215,7 +230,7 @@ fn of_server(
 ) -> String {
     let Some(member) = directory.member(node) else {
         return format!(
-            "node {node} was removed, but may serve its old state for up to issuance.stale_issuance_limit"
+            "node {node} was removed without confirming that it has stopped. It may serve its old state for 1.25 times issuance.stale_issuance_limit, by default 12.5 minutes"
         );
     };
     if directory.unconfirmed_members().any(|m| m.node_id == node) {

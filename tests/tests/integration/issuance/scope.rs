@@ -165,17 +165,11 @@ async fn keys_moved_from_disk_to_token_become_shared() -> anyhow::Result<()> {
     let token = TokenServer::start()?;
     let mut cluster = Cluster::start(&Options {
         keys: "disk",
+        extra: "\n[issuance]\nauthority_scope = \"per-node\"\n",
         ..Options::default()
     })?;
     let nodes = cluster.nodes().to_vec();
     check_active(&cluster, 3)?;
-    let refused = cluster.cli(&nodes[0], &["localauthority", "migrate", "shared"])?;
-    ensure!(!refused.status.success());
-    let why = text(&refused);
-    ensure!(
-        why.contains("node 1 has them in its data directory, node 2 has") && why.contains("[keys]"),
-        "{why}"
-    );
 
     let (variable, address) = token.environment();
     for node in &nodes {
@@ -183,6 +177,11 @@ async fn keys_moved_from_disk_to_token_become_shared() -> anyhow::Result<()> {
         cluster.restart(&node.id, &[(variable, &address)])?;
         // Mixed: some nodes have their keys on disk and some in the token, and all sign.
         check_active(&cluster, 3)?;
+        if node.id == nodes[0].id {
+            let refused = cluster.cli(node, &["localauthority", "migrate", "shared"])?;
+            let why = text(&refused);
+            ensure!(!refused.status.success() && why.contains("[keys]"), "{why}");
+        }
         let (agent, entry) = agent_with_entry_of(&cluster, node).await?;
         for node in &nodes {
             eventually("an SVID of every node", LIMIT, || async {
@@ -201,8 +200,11 @@ async fn keys_moved_from_disk_to_token_become_shared() -> anyhow::Result<()> {
     let status = cluster.status(&nodes[0])?;
     for kind in KINDS {
         ensure!(owners(&status, kind, "active")? == [""], "{status}");
-        // Three of files, and three of the token.
-        ensure!(owners(&status, kind, "old")?.len() == 6, "{status}");
+        // The three of the token stay. Those from files leave once nobody needs them.
+        ensure!(
+            (3..=6).contains(&owners(&status, kind, "old")?.len()),
+            "{status}"
+        );
     }
     Ok(())
 }

@@ -181,7 +181,7 @@ async fn carry_out(
             .iter()
             .filter(|m| change.remove.contains(&m.id))
         {
-            session.err(&about_keys(member))?;
+            session.err(&about_keys(member, before.upstream.is_some()))?;
         }
     }
     let done = tokio::time::timeout(Duration::from_secs(wait_s), async {
@@ -230,11 +230,16 @@ async fn carry_out(
     print_result(session, &finished(&change), true)
 }
 
-fn about_keys(removed: &Member) -> String {
+fn about_keys(removed: &Member, has_upstream: bool) -> String {
     let id = &removed.id;
     match removed.reachable {
         true => format!(
             "Node {id} deletes its copies of the CA keys. Unless it confirms that, a rotation retires them.\n"
+        ),
+        false if has_upstream => format!(
+            "Node {id} does not answer, so its disk keeps its copies of the CA keys. In 30 s a rotation begins that replaces \
+             them, but the old CA certificate stays valid until it expires, so destroy the disk. If it may be stolen, run \
+             `chancery rotate -compromised`.\n"
         ),
         false => format!(
             "Node {id} does not answer, so its disk keeps its copies of the CA keys. In 30 s a rotation begins that retires \

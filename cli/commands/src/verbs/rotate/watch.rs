@@ -56,6 +56,9 @@ pub(super) async fn until_end(
                 )));
             }
             Ok(next) => (progress, failure) = (next, None),
+            Err(CliError::Refused(status)) if status.code() == tonic::Code::NotFound => {
+                return Err(CliError::Message("the cluster was restored or recovered meanwhile, which has ended this rotation; repeat the command without -resume".to_owned()));
+            }
             // The leader may have changed, or the caller's SVID is of the old key and has been renewed since.
             Err(error) => {
                 failure = Some(error.with_causes());

@@ -538,6 +538,9 @@ impl World {
         self.department.is_attached &= knows;
         // The last honest server is not moved: the operator would restore it.
         let may_act = self.dice.once_in(4) && self.site.servers.len() > 1;
+        // The peer key of a server that the operator has not removed stays usable afterwards.
+        let last = self.site.directory.rotations().last.as_ref();
+        let may_act = may_act && last.is_none_or(|last| last.is_open());
         match &mut self.thief {
             Some(thief) if may_act => thief.act(
                 &mut self.site,
@@ -824,8 +827,12 @@ impl World {
                 .filter(|a| rotation.retires && rotation.replaces(a)),
         );
         for party in self.parties().iter().filter(|party| !is_named(party.name)) {
+            // A department reports its offline hosts only for a stolen root.
+            let is_unreported =
+                party.name == SERVER_PATH && !party.is_connected && self.department.is_attached;
             if let Some(old) = old
                 .iter()
+                .filter(|a| !is_unreported || a.compromised && a.kind() == AuthorityKind::X509)
                 .find(|a| party.kinds.contains(&a.kind()) && party.bundle.contains(&a.id))
             {
                 return Err(format!("{} still trusts {} after done", party.name, old.id));
