@@ -183,9 +183,8 @@ def rotation_interrupted(site, checks, random):
     """`rotate -compromised` is killed, alone or with its server"""
     server = random.choice(site.servers)
     site.stolen_authorities = server.authorities("active")
-    prepared = server.authorities("prepared")
     command = server.spawn("rotate", "-compromised", *server.confirmations(), "-socketPath", server.socket)
-    _takes_effect("a prepared authority", lambda: bool(server.authorities("prepared") - prepared))
+    _takes_effect("a new authority", lambda: bool((server.authorities("prepared") | server.authorities("active")) - site.stolen_authorities))
     command.kill()
     command.wait()
     if random.choice([False, True]):
