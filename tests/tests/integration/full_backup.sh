@@ -83,7 +83,7 @@ files() {
     # A file without the CA key must not displace yesterday's.
     earlier=$(echo again/*.age | sed -E 's/chancery-[0-9]{8}/chancery-20200101/')
     mv again/*.age "$earlier"
-    prints 'lacks the key' chancery backup full -config new/chancery.toml -directory again -keep 1
+    refuses 'lacks the key' chancery backup full -config new/chancery.toml -directory again -keep 1
     test -e "$earlier"
     refuses 'CA keys are missing' restore backup.age -recoveryKeyFile key
 }

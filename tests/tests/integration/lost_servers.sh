@@ -37,6 +37,8 @@ department() {
     mv 2/chancery.recovery-key .
     stop 2
     rm -r 2
+    # The successor must first report after the last record of the lost cluster.
+    eventually prints '"health": ?"unknown"' at 1 cluster children -output json
 
     prints 'chancery invite department shop' set_up 2 init -restore backups/*.age -recoveryKeyFile chancery.recovery-key
     launch 2
