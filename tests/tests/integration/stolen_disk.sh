@@ -62,7 +62,7 @@ hosts_stay_out() { # the check for the stolen SVIDs of administrators
         : >"$copy.log"
         run_agent "$copy"
     done
-    refuses 'lock|was revoked' chancery-agent join -dir web-again <web-1/user-data
+    refuses "${REFUSAL:-lock}" chancery-agent join -dir web-again <web-1/user-data
     for copy in "${COPIES[@]}"; do eventually has_answer "$copy"; is_not_served "$copy"; done
     for copy in web-1 db-1; do "$1" "$copy/deploy"; done
     [ -z "$(agent_ids | comm -13 known -)" ]
@@ -91,6 +91,8 @@ hosts() {
     for name in web-1 db-1; do accepted "$name/svid.0.pem"; done
 
     follow a-stolen-ca-key
+    # The rotation has ended the invitation.
+    REFUSAL='was revoked'
     for name in web-1 db-1; do is_untrusted "$name/svid.0.pem"; is_untrusted "$name/deploy/svid.pem"; done
     hosts_stay_out fails_handshake
     for id in $victims; do at 1 agent evict -spiffeID "$id"; done
@@ -101,6 +103,7 @@ hosts() {
 
     # Only the locks have kept the copies out.
     for id in $victims; do follow a-stolen-host 'A false alarm' "s|web-1|$id|"; done
+    refuses "$REFUSAL" chancery-agent join -dir web-again <web-1/user-data
     eventually is_served db-renewed
 }
 
@@ -115,7 +118,7 @@ is_trusted_signer() { sign_at "$1" "$2" && accepted "$2/svid.pem" && validate we
 refusals() {
     case $1 in
     kept) grep -c 'identity at the parent.*the upstream CA refused' 2.log ;;
-    wiped) grep -cE 'admits no new hosts|join token does not exist' 1.log ;;
+    wiped) grep -c "${REFUSAL:-admits no new hosts}" 1.log ;;
     esac || true
 }
 has_more_refusals() { [ "$(refusals "$1")" -gt "$2" ]; }
@@ -166,6 +169,8 @@ department_server() {
     validate web-1 "$(<stolen/token)"
 
     follow a-stolen-host "$section" '/ rotate /!d; s/$/ -wait 1s/'
+    # The rotation has ended the enrolment's tokens.
+    REFUSAL='join token does not exist'
     is_untrusted stolen/svid.pem
     eventually refuses 'key' validate web-1 "$(<stolen/token)"
     server_stays_out

@@ -180,7 +180,11 @@ async fn keys_moved_from_disk_to_token_become_shared() -> anyhow::Result<()> {
         if node.id == nodes[0].id {
             let refused = cluster.cli(node, &["localauthority", "migrate", "shared"])?;
             let why = text(&refused);
-            ensure!(!refused.status.success() && why.contains("[keys]"), "{why}");
+            ensure!(!refused.status.success(), "{why}");
+            ensure!(
+                why.contains("node 2 has them in its data directory") && why.contains("[keys]"),
+                "{why}"
+            );
         }
         let (agent, entry) = agent_with_entry_of(&cluster, node).await?;
         for node in &nodes {
