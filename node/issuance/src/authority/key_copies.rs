@@ -1,7 +1,8 @@
 //! Copies of shared keys that are in files or in memory.
 //!
 //! A member that lacks a key asks the others for it. The answer never has the key: the other member sends it over a
-//! new connection to the asking member's recorded address and pinned key. So a stolen peer key alone gets nothing.
+//! new connection to the asking member's recorded address and pinned key.
+//! A thief with a peer key must therefore first change that address, which is replicated and audited.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -175,8 +176,8 @@ impl KeyCopier {
     }
 }
 
-/// Whether to give up a key that all `members` lack, apart from the `silent` ones. A root whose key may still be in a
-/// file is never replaced for that.
+/// Whether to give up a key that all `members` lack, apart from the `silent` ones. A key in a file that has signed
+/// is given up only if every member has answered.
 fn is_lost(authority: &Authority, members: usize, silent: usize) -> bool {
     let can_give_up = !authority.has_file_key() || authority.status() == AuthorityStatus::Prepared;
     silent == 0 || can_give_up && 2 * silent < members
