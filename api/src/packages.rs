@@ -52,6 +52,12 @@ pub mod chancery {
             tonic::include_proto!("chancery.inspect.v1");
         }
     }
+    pub mod host {
+        pub mod v1 {
+            tonic::include_proto!("chancery.host.v1");
+        }
+    }
+
     pub mod invite {
         pub mod v1 {
             tonic::include_proto!("chancery.invite.v1");

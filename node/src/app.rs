@@ -37,7 +37,7 @@ mod settings;
 mod signals;
 mod status_line;
 mod storage;
-mod upstream_tasks;
+pub(crate) mod upstream_tasks;
 mod web;
 
 use std::sync::Arc;
@@ -267,12 +267,13 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
 
     // CA keys and authorities: they need the state that the peers agree on.
     parts.keys.log_in(&parts.cluster, &parts.node)?;
-    let parent = parent(&parts)?;
+    let parent = parent(&parts, &mut tasks)?;
     let upstream = upstream_tasks(&parts, parent.clone())?;
     let driver = spawn_authority_tasks(&parts, upstream.as_ref(), &mut tasks);
     let rotation = spawn_rotations(&parts, upstream.clone(), parent.clone(), &mut tasks);
     spawn_maintenance_tasks(&parts, &mut tasks);
-    spawn_department_tasks(&parts, parent.clone(), &mut tasks);
+    let (verdicts, parents_verdicts) = tokio::sync::watch::channel(Vec::new());
+    spawn_department_tasks(&parts, parent.clone(), verdicts, &mut tasks);
     spawn_kubernetes_tasks(&parts, &mut tasks);
     plugins.serve(&parts, &mut tasks);
 
@@ -287,6 +288,12 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
         attestor_files,
         verifier(&parts, &mut tasks)?,
     );
+    if parent.is_some() {
+        tasks.spawn(chancery_lock_services::follow_parent(
+            api.locks.clone(),
+            parents_verdicts,
+        ));
+    }
     serve_web(&parts, ports.web, &api, &stop_api, &mut tasks)?;
     let admin = api.serve_admins(admin_port);
     log_admin_api(&parts, &mut tasks);

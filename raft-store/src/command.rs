@@ -10,6 +10,7 @@ mod breach;
 mod department;
 mod entry;
 mod federation;
+mod host;
 mod housekeeping;
 mod invitation;
 mod issuance;
@@ -22,6 +23,7 @@ mod nested;
 mod outcome;
 mod returns;
 mod rotation;
+mod server;
 mod set;
 mod swarm;
 
@@ -49,6 +51,7 @@ pub use self::federation::{
     FederatedBundles, PruneBundle, RelationshipDraft, RelationshipFields, RelationshipResult,
     Relationships, TrustDomains, UpdateFederatedBundles, UpdateRelationships,
 };
+pub use self::host::{PruneFormerEntries, RegisterLastingKey, SetHostGroup};
 pub use self::housekeeping::{
     EntryFields, EntryUpdate, PruneAgents, PruneAuthorities, PruneEntries, PruneJoinTokens,
     UpdateEntries,
@@ -73,13 +76,14 @@ pub use self::returns::{
 pub use self::rotation::{
     BeginRotation, EndRotation, NoteDownstreamKey, NoteRemovedServer, NoteTrustingHosts,
 };
+pub use self::server::{RemoveStolenMember, ReportStolenServer, SetParentToken, Vouch};
 pub use self::set::{ApplySet, RefusedChange, SetAction, SetChange, SetObject, SetOutcome};
 pub use self::swarm::{
     ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SetSwarm, UseProof,
     WithdrawRevocation,
 };
 
-use crate::model::{AuthorityScope, Binding, ChildHealth, Department};
+use crate::model::{AuthorityScope, Binding, ChildHealth, Department, Naming};
 
 /// Identifies a request for ever: a retry with the same id is applied once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -123,7 +127,7 @@ pub struct Proposal {
                 90, 91, 92, 93, 94, 95, 100, 101, 102, 103, 104, 105, 106, 110, \
                 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, \
                 140, 141, 142, 143, 150, 151, 152, 153, 154, 155, 160, 161, 162, 169, 170, 171, \
-                172, 173, 174, 175, 176, 177"
+                172, 173, 174, 175, 176, 177, 180, 181, 182, 183, 184, 185, 186"
     )]
     pub command: Option<Command>,
 }
@@ -436,6 +440,27 @@ pub enum Command {
     /// As [`Self::ActivateAuthority`], but a person asks for it.
     #[prost(message, tag = "177")]
     ReplaceAuthority(AuthorityName),
+    /// Lets several hosts have a name, or ends that.
+    #[prost(message, tag = "180")]
+    SetHostGroup(SetHostGroup),
+    /// Forgets former entries whose SVIDs have expired.
+    #[prost(message, tag = "181")]
+    PruneFormerEntries(PruneFormerEntries),
+    /// Records the lasting key of an agent that has none.
+    #[prost(message, tag = "182")]
+    RegisterLastingKey(RegisterLastingKey),
+    /// A member asks the others to vouch for it at the parent cluster.
+    #[prost(message, tag = "183")]
+    SetParentToken(SetParentToken),
+    /// A server of a department admits another member of its cluster.
+    #[prost(message, tag = "184")]
+    Vouch(Vouch),
+    /// Removes a member, ends all ways in that it knew, and records that a rotation must follow.
+    #[prost(message, tag = "185")]
+    RemoveStolenMember(RemoveStolenMember),
+    /// Has a department remove a server, and records that a rotation must follow.
+    #[prost(message, tag = "186")]
+    ReportStolenServer(ReportStolenServer),
 }
 
 impl Proposal {
@@ -552,6 +577,13 @@ impl Command {
             Self::NoteRemovedServer(_) => "note_removed_server",
             Self::NoteDownstreamKey(_) => "note_downstream_key",
             Self::ReplaceAuthority(_) => "replace_authority",
+            Self::SetHostGroup(_) => "set_host_group",
+            Self::PruneFormerEntries(_) => "prune_former_entries",
+            Self::RegisterLastingKey(_) => "register_lasting_key",
+            Self::SetParentToken(_) => "set_parent_token",
+            Self::Vouch(_) => "vouch",
+            Self::RemoveStolenMember(_) => "remove_stolen_member",
+            Self::ReportStolenServer(_) => "report_stolen_server",
             Self::SetLocks(_) => "set_locks",
             Self::LiftLocks(_) => "lift_locks",
             Self::ChangeLocks(_) => "change_locks",
@@ -580,7 +612,26 @@ impl Command {
             | Self::NoteTrustingHosts(_)
             | Self::NoteRemovedServer(_)
             | Self::NoteDownstreamKey(_)
-            | Self::ReplaceAuthority(_) => true,
+            | Self::ReplaceAuthority(_)
+            | Self::SetHostGroup(_)
+            | Self::PruneFormerEntries(_)
+            | Self::RegisterLastingKey(_)
+            | Self::SetParentToken(_)
+            | Self::Vouch(_)
+            | Self::RemoveStolenMember(_)
+            | Self::ReportStolenServer(_) => true,
+            Self::CreateJoinToken(command)
+            | Self::RedeemInvitation(RedeemInvitation {
+                redemption: Some(Redemption::Host(command)),
+                ..
+            }) => command.token.iter().any(|token| token.name.is_some()),
+            Self::CreateInvitation(command) => command.invitation.naming() != Naming::Shared,
+            Self::EnrolDepartment(command) => command.replaces,
+            Self::EndSignIns(command) => command.may_be_stolen,
+            Self::SetLocks(command) => command.lock.iter().any(|lock| lock.credentials_until != 0),
+            Self::NoteDownstreamMember(command) => !command.past_cluster_ids.is_empty(),
+            Self::ReturnAgent(command) => !command.proof.lasting_key.is_empty(),
+            Self::NoteChild(command) if command.succession.is_some() => true,
             Self::SetAuthorityScope(command) => command.scope() == AuthorityScope::Copied,
             Self::SyncUpstream(command) => command.drops_roots_in_use,
             Self::NoteChild(command) => command

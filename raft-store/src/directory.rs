@@ -14,6 +14,7 @@ mod entries;
 mod expiry;
 mod federation;
 mod holders;
+mod hosts;
 mod invitations;
 mod ledger;
 mod loading;
@@ -52,12 +53,9 @@ use crate::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Child, Cluster, Department, DownstreamCa,
     Entry, JoinToken, KeyIntent, Member, Rotations, Selector, TokenLogin,
 };
-use crate::model::{ClosedOrigin, Invitation, NodeToken, Origin};
+use crate::model::{ClosedOrigin, Invitation, NodeToken};
 use crate::store::{Row, StoreError};
 use crate::view::{Guarded, Lookup, Table, Writes, decode, meta, parent_key, prefix_end};
-
-/// A join token without its hash and origin: the expiry, department, return window and running end.
-type KnownToken = (i64, Box<str>, Option<u32>, i64);
 
 /// Path of the server's own SPIFFE ID: parent of node aliases.
 pub const SERVER_PATH: &str = "/spire/server";
@@ -71,17 +69,16 @@ pub struct Directory {
     agent_sequence: BTreeMap<u64, Arc<Agent>>,
     /// Without banned agents.
     agent_expiry: Expiry<String>,
-    /// Expiry, department and return window by token digest.
-    join_tokens: BTreeMap<Vec<u8>, KnownToken>,
-    /// By token digest, for the tokens that have an origin.
-    join_token_origins: BTreeMap<Vec<u8>, Origin>,
+    /// By token digest.
+    join_tokens: BTreeMap<Vec<u8>, JoinToken>,
     join_token_expiry: Expiry<Vec<u8>>,
     authorities: BTreeMap<(i32, String), Arc<Authority>>,
     intents: BTreeMap<String, KeyIntent>,
     members: BTreeMap<u64, Arc<Member>>,
     removed_members: BTreeMap<u64, Vec<u8>>,
-    /// Expiry by token digest.
-    node_tokens: BTreeMap<Vec<u8>, i64>,
+    /// By token digest.
+    node_tokens: BTreeMap<Vec<u8>, NodeToken>,
+    hosts: hosts::Hosts,
     /// By the digest of the secret.
     invitations: BTreeMap<Vec<u8>, Invitation>,
     /// By row key, which begins with the expiry.
@@ -148,10 +145,12 @@ impl Directory {
                 if let Some(old) = self.entries.remove(key) {
                     self.note_rights(&old);
                     self.departments.remove_entry(&old);
+                    self.hosts.automatic_entries -= usize::from(old.is_automatic());
                 }
                 if let Some(entry) = value_of::<Entry>(table, value)? {
                     self.note_rights(&entry);
                     self.departments.add_entry(&entry);
+                    self.hosts.automatic_entries += usize::from(entry.is_automatic());
                     self.entries.insert(entry);
                 }
             }
@@ -160,11 +159,13 @@ impl Directory {
                 self.entries.changes.note(LookupKey::Agent(&path));
                 if let Some(old) = self.agents.remove(&path) {
                     self.agent_sequence.remove(&old.sequence);
+                    self.hosts.servers -= usize::from(old.is_server());
                     self.departments.agents.remove(&old.department);
                     self.agent_expiry.remove(old.expires_at, path.clone());
                 }
                 if let Some(agent) = value_of::<Agent>(table, value)? {
                     let agent = Arc::new(agent);
+                    self.hosts.servers += usize::from(agent.is_server());
                     self.departments.agents.add(&agent.department);
                     if !agent.is_banned() {
                         self.agent_expiry.add(agent.expires_at, path.clone());
@@ -175,25 +176,17 @@ impl Directory {
                 }
             }
             Table::JoinTokens => {
-                if let Some((old, department, ..)) = self.join_tokens.remove(key) {
-                    self.departments.join_tokens.remove(&department);
-                    self.join_token_expiry.remove(old, key.to_vec());
-                    self.join_token_origins.remove(key);
+                if let Some(old) = self.join_tokens.remove(key) {
+                    self.departments.join_tokens.remove(&old.department);
+                    self.join_token_expiry.remove(old.expires_at, key.to_vec());
                 }
                 if let Some(token) = value_of::<JoinToken>(table, value)? {
                     self.join_token_expiry.add(token.expires_at, key.to_vec());
                     self.departments.join_tokens.add(&token.department);
-                    let known = (
-                        token.expires_at,
-                        token.department.into(),
-                        token.return_within,
-                        token.running_end_ms,
-                    );
-                    self.join_tokens.insert(key.to_vec(), known);
-                    self.join_token_origins
-                        .extend(token.origin.map(|origin| (key.to_vec(), *origin)));
+                    self.join_tokens.insert(key.to_vec(), token);
                 }
             }
+            Table::HostGroups | Table::FormerEntries => self.hosts.absorb(table, key, value)?,
             Table::Authorities => {
                 let (kind, id) = key.split_first().unwrap_or((&0, &[]));
                 let name = (i32::from(*kind), text(table, id)?);
@@ -219,7 +212,7 @@ impl Directory {
             Table::NodeTokens => {
                 self.node_tokens.remove(key);
                 if let Some(token) = value_of::<NodeToken>(table, value)? {
-                    self.node_tokens.insert(key.to_vec(), token.expires_at);
+                    self.node_tokens.insert(key.to_vec(), token);
                 }
             }
             Table::Invitations => {
@@ -350,17 +343,9 @@ impl Directory {
         }
     }
 
-    pub(crate) fn join_token(&self, sha256: &[u8]) -> Option<JoinToken> {
-        let (expires_at, department, return_within, running_end_ms) =
-            self.join_tokens.get(sha256)?;
-        Some(JoinToken {
-            sha256: sha256.to_vec(),
-            expires_at: *expires_at,
-            department: department.to_string(),
-            return_within: *return_within,
-            running_end_ms: *running_end_ms,
-            origin: self.origin_of_token(sha256).cloned().map(Box::new),
-        })
+    /// An unused join token, by its digest.
+    pub fn join_token(&self, sha256: &[u8]) -> Option<&JoinToken> {
+        self.join_tokens.get(sha256)
     }
 
     /// See [`crate::view::View::is_absent`].
@@ -369,6 +354,9 @@ impl Directory {
             Lookup::Row(Table::Entries, id) => self.entries.get(id).is_none(),
             Lookup::Row(Table::Agents, path) => {
                 str::from_utf8(path).is_ok_and(|path| !self.agents.contains_key(path))
+            }
+            Lookup::Row(Table::HostGroups, path) => {
+                str::from_utf8(path).is_ok_and(|path| !self.is_confirmed_group(path))
             }
             Lookup::Row(Table::Holders, key) => !self.ledger.has(key),
             Lookup::Row(Table::SetMembers, key) => self.sets.of(key).is_none(),
@@ -842,6 +830,9 @@ mod tests {
             return_within: Some(0),
             origin: None,
             running_end_ms: 0,
+            creator: None,
+            member: None,
+            name: None,
         };
         let agent = Agent {
             path: "/a".into(),

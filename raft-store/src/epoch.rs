@@ -280,7 +280,7 @@ impl<'a> Conversion<'a> {
             }
             // The goals of the authorities stay, but a person confirms the new cluster's servers again.
             Table::Rotations => {
-                self.rotations.removed = decode::<Rotations>(table, &value)?.removed;
+                self.rotations = Rotations { last: None, ..decode(table, &value)? };
                 return Ok(None);
             }
             Table::Requests
@@ -347,7 +347,7 @@ impl<'a> Conversion<'a> {
             | Table::SwarmQuotas
             | Table::RevocationPath
             | Table::RevocationMinter
-            | Table::ClosedOrigins
+            | Table::ClosedOrigins | Table::HostGroups | Table::FormerEntries
             | Table::UsedProofs
             | Table::Departments
             | Table::Bindings
@@ -440,7 +440,7 @@ impl<'a> Conversion<'a> {
                 member.encode_to_vec(),
             ),
         ];
-        if !self.rotations.removed.is_empty() {
+        if self.rotations != Rotations::default() {
             rows.push(write(
                 Table::Rotations,
                 ROTATIONS_KEY,

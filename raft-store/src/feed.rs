@@ -108,6 +108,8 @@ pub enum ChangeKind {
     RevocationAdded,
     /// A swarm was deleted.
     SwarmRemoved,
+    /// A swarm was created.
+    SwarmCreated,
     /// A department or the estate changed.
     DepartmentsChanged,
     /// A lock or a rekey began, advanced or ended.

@@ -363,6 +363,8 @@ impl Scope {
             | Command::PruneHolders(_)
             | Command::ClaimQuota(_)
             | Command::RecordTime(_)
+            | Command::PruneFormerEntries(_)
+            | Command::SetParentToken(_)
             | Command::UseProof(_) => Self::Nothing,
             Command::Found(_)
             | Command::RaiseFeatureLevel(_)
@@ -400,6 +402,7 @@ impl Scope {
             | Table::Locks
             | Table::Estate
             | Table::Rotations
+            | Table::HostGroups
             | Table::Sets
             | Table::SetMembers
             | Table::Revocations => self != Self::Nothing,
@@ -419,6 +422,7 @@ impl Scope {
             | Table::RevocationPath
             | Table::RevocationMinter
             | Table::ClosedOrigins
+            | Table::FormerEntries
             | Table::ChildHealth
             | Table::UsedProofs => false,
         }

@@ -11,8 +11,10 @@ mod audit;
 mod authority;
 mod bundle;
 mod cluster;
+mod creator;
 mod department;
 mod entry;
+mod host;
 mod invitation;
 mod lock;
 mod login;
@@ -41,18 +43,22 @@ pub use self::bundle::{
 pub use self::cluster::{
     Cluster, EpochEnd, Member, MemberRole, NodeToken, PastEpoch, RequestMemory,
 };
+pub use self::creator::{Creator, Person};
 pub use self::department::{ChildHealth, Department, Estate, Limits};
 pub use self::entry::{Entry, Selector};
+pub use self::host::{FormerEntry, HostGroup, NameClaim, NameHolders, Naming};
 pub use self::invitation::{Invitation, Invited};
 pub use self::lock::{Lock, LockKind, LockOwner};
 pub use self::login::{LoginAttempt, LoginRefused, TokenLogin};
-pub use self::nested::{BundleBounds, Child, TrustedRoots, UpstreamSeen};
+pub use self::nested::{
+    BundleBounds, Child, ChildStanding, Succession, TrustedRoots, UpstreamSeen,
+};
 pub use self::origin::{ClosedOrigin, Origin, OriginKind};
 pub use self::policy::Policy;
 pub use self::returns::DownstreamMember;
 pub use self::rotation::{
-    Changed, ConfirmedServer, Goal, HostList, RemovedServer, Rotation, RotationEnd, RotationReason,
-    Rotations, WrongDate,
+    Changed, ConfirmedServer, Goal, HostList, OwedRotation, RemovedServer, Rotation, RotationEnd,
+    RotationReason, Rotations, WrongDate,
 };
 pub use self::set::Set;
 pub use self::shared::{Shareable, Shared};

@@ -200,7 +200,9 @@ impl Hosts for Directory {
             return Ok(Some(self.owner_of(agent).to_owned()));
         }
         if let Some(sha256) = token_of_agent(path) {
-            return Ok(self.join_token(&sha256).map(|token| token.department));
+            return Ok(self
+                .join_token(&sha256)
+                .map(|token| token.department.clone()));
         }
         let future = Agent {
             path: path.to_owned(),

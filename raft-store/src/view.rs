@@ -6,6 +6,7 @@
 
 mod department;
 mod federation;
+mod host;
 mod ledger;
 mod lock;
 mod login;
@@ -127,6 +128,10 @@ pub enum Table {
     ClosedOrigins = 47,
     /// One row: the last rotation, and the removed servers.
     Rotations = 48,
+    /// [`crate::model::HostGroup`] by path.
+    HostGroups = 49,
+    /// [`crate::model::FormerEntry`] by parent path, a zero byte, and the entry's sequence and revision.
+    FormerEntries = 50,
 }
 
 /// Names of the single rows of [`Table::Meta`].
@@ -154,7 +159,7 @@ impl Table {
 
     /// Table and record key of a row key; `None` if this version does not know the table.
     pub fn of(row_key: &[u8]) -> Option<(Self, &[u8])> {
-        const ALL: [Table; 42] = [
+        const ALL: [Table; 44] = [
             Table::Meta,
             Table::Entries,
             Table::EntrySequence,
@@ -197,6 +202,8 @@ impl Table {
             Table::Locks,
             Table::ClosedOrigins,
             Table::Rotations,
+            Table::HostGroups,
+            Table::FormerEntries,
         ];
         let (tag, key) = row_key.split_first()?;
         ALL.into_iter().find(|t| *t as u8 == *tag).map(|t| (t, key))
@@ -289,6 +296,8 @@ pub struct Txn<'a> {
     time: ClusterTime,
     /// The member on whose admin socket the command was given; otherwise 0.
     pub(crate) admin_socket_of: u64,
+    /// The creator of the invitations and tokens of this command; `None` before this version's feature level.
+    pub(crate) creator: Option<Box<crate::model::Creator>>,
 }
 
 impl<'a> Txn<'a> {
@@ -301,6 +310,7 @@ impl<'a> Txn<'a> {
             cluster: OnceCell::new(),
             cluster_changed: false,
             admin_socket_of: 0,
+            creator: None,
             first_deleted: memory::FirstDeleted::default(),
             changes: Vec::new(),
             log_index,
@@ -621,13 +631,14 @@ impl Txn<'_> {
     }
 
     /// Removes an agent.
-    pub fn remove_agent(&mut self, agent: &Agent) {
-        if let Some(closed) = crate::model::ClosedOrigin::of_ban(agent) {
+    pub fn remove_agent(&mut self, agent: &Agent) -> Result<(), StoreError> {
+        if let Some(closed) = crate::model::ClosedOrigin::of_ban(agent, self.is_upgraded()?) {
             self.remove(Table::ClosedOrigins, &closed.row_key());
         }
         self.remove(Table::Agents, agent.path.as_bytes());
         self.remove(Table::AgentSequence, &agent.sequence.to_be_bytes());
         self.changed(ChangeKind::AgentRemoved(agent.path.clone()));
+        Ok(())
     }
 
     /// Join token by digest.
@@ -640,9 +651,20 @@ impl Txn<'_> {
         self.put(Table::JoinTokens, &token.sha256, token);
     }
 
-    /// Removes a join token.
-    pub fn remove_join_token(&mut self, sha256: &[u8]) {
+    /// Removes a join token that an agent has used.
+    pub(crate) fn use_join_token(&mut self, sha256: &[u8]) {
         self.remove(Table::JoinTokens, sha256);
+    }
+
+    /// Removes an unused join token, with the alias that would have named its host.
+    pub fn remove_join_token(&mut self, sha256: &[u8]) -> Result<(), StoreError> {
+        if let Some(claim) = self.join_token(sha256)?.and_then(|token| token.name)
+            && let Some(alias) = self.entry(&claim.alias_id)?.filter(Entry::is_automatic)
+        {
+            self.remove_entry(&alias);
+        }
+        self.remove(Table::JoinTokens, sha256);
+        Ok(())
     }
 
     /// Authority by kind and id.

@@ -175,6 +175,9 @@ fn history() -> Vec<LogEntry> {
                 expires_at: 0,
                 origin: None,
                 running_end_ms: 0,
+                creator: None,
+                member: None,
+                name: None,
             }),
             ttl: 600,
             ..CreateJoinToken::default()

@@ -81,6 +81,9 @@ impl Model {
                         expires_at,
                         origin: None,
                         running_end_ms: 0,
+                        creator: None,
+                        member: None,
+                        name: None,
                     };
                     self.tokens.insert(n, token);
                 }

@@ -98,6 +98,9 @@ pub(crate) fn registering() -> [Command; 11] {
                 expires_at: 0,
                 origin: None,
                 running_end_ms: 0,
+                creator: None,
+                member: None,
+                name: None,
             }),
             ttl: 600,
             alias: Some(entry()),
@@ -396,6 +399,7 @@ pub(crate) fn looking_down() -> Vec<Command> {
             x509_key_ids: vec!["d4e5f6".into()],
             // The sample is older than the field.
             retired_x509_key_ids: Vec::new(),
+            succession: None,
         }),
         Command::PruneChildren(PruneChildren {
             unlisted: vec![child().path],

@@ -61,6 +61,7 @@ fn sign_in() -> SignIn {
         origin: None,
         inviter: String::new(),
         running_end_ms: 0,
+        inviter_principal: None,
     }
 }
 
@@ -86,6 +87,7 @@ pub(crate) fn commands() -> Vec<Command> {
             name: "lab".into(),
             entries: vec![entry("e1", "/p", "/s", &["a"])],
             ttl: 60,
+            replaces: false,
         }),
         Command::SetDepartmentBundle(SetDepartmentBundle {
             entry_id: "e1".into(),
@@ -111,6 +113,7 @@ pub(crate) fn commands() -> Vec<Command> {
         }),
         Command::EndSignIns(EndSignIns {
             row_keys: vec![sign_in().row_key()],
+            may_be_stolen: false,
         }),
     ]
 }
@@ -127,6 +130,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         sign_in: sign_in().row_key(),
         spiffe_id: "spiffe://example.org/ci".into(),
         admin_paths: vec!["/boss".into()],
+        person: None,
     };
     let outcome = Outcome {
         entries: vec![EntryResult {

@@ -29,6 +29,8 @@ fn invitation() -> Invitation {
         enrolled: Vec::new(),
         invited_on: 0,
         running_end_ms: 0,
+        created_on: 0,
+        naming: 0,
     }
 }
 

@@ -23,6 +23,7 @@ fn lock(kind: i32) -> Lock {
         origin_ms: None,
         postponed_cutoff: None,
         closed: Vec::new(),
+        credentials_until: 0,
     }
 }
 

@@ -119,6 +119,7 @@ pub(crate) fn node_token() -> NodeToken {
         replaces: 2,
         invited_on: 0,
         running_end_ms: 0,
+        creator: None,
     }
 }
 
@@ -200,6 +201,8 @@ pub(crate) fn child() -> Child {
         tainted_key_ids: Vec::new(),
         audit_checkpoints: Vec::new(),
         bundle_sequence: None,
+        replaceable_until: 0,
+        standing: 0,
     }
 }
 
@@ -243,6 +246,8 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         agent_version: "1.14.0".into(),
         origin: None,
         downstream_keys: Vec::new(),
+        lasting_key: Vec::new(),
+        machine: Vec::new(),
     };
     let member = Member {
         node_id: 2,
@@ -428,6 +433,9 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
                 expires_at: 1_800_000_600,
                 origin: None,
                 running_end_ms: 0,
+                creator: None,
+                member: None,
+                name: None,
             }),
         ),
         ("record-authority", message(authority())),

@@ -15,6 +15,9 @@ fn member() -> DownstreamMember {
         node_id: 2,
         entry_id: "e".into(),
         removed: true,
+        is_stolen: false,
+        is_unconfirmed: false,
+        vouched_by: String::new(),
     }
 }
 
@@ -30,6 +33,7 @@ pub(crate) fn commands() -> Vec<Command> {
                 signed_at: Some(3),
                 expires_at: 4,
                 default_return_within: 5,
+                lasting_key: Vec::new(),
             },
         }),
         Command::AllowReturns(AllowReturns {}),
@@ -40,6 +44,7 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::NoteDownstreamMember(NoteDownstreamMember {
             path: "/a".into(),
             member: member(),
+            past_cluster_ids: Vec::new(),
         }),
     ]
 }

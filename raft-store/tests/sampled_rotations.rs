@@ -39,6 +39,7 @@ pub(crate) fn commands() -> Vec<Command> {
             confirmed: confirmed(),
             resumes: 5,
             removed: vec![6],
+            pin_changed: false,
         }),
         Command::EndRotation(EndRotation {
             old_up_to: 1,
@@ -92,6 +93,8 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             keys_up_to: 3,
             is_lost: true,
         }],
+        owed: None,
+        stolen_secrets: Vec::new(),
     };
     let authority = Authority {
         goal: 2,

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use chancery_base::backoff::Backoff;
 use chancery_base::environment::{self, Clock as _, SystemClock};
+use chancery_base::machine_id::machine_id;
 use chancery_base::secret_file::{SecretFile, SecretFileError};
 use chancery_client::attest::x509pop::PopError;
 use chancery_client::attest::{self as protocol, Proof};
@@ -26,7 +27,7 @@ use chancery_client::credentials::{KeyAndCsr, Svid};
 use chancery_client::locks::is_host_locked;
 use chancery_client::missed_roots;
 use chancery_client::servers::{Servers, is_temporary};
-use chancery_client::state::{Kept, Keys, State, Store};
+use chancery_client::state::{Kept, Keys, MACHINE_NAME, State, Store, is_of_other_machine};
 use chancery_client::tls::Trust;
 use chancery_client::used::Used;
 use chancery_conditions::catalogue::agent::HOST_LOCKED;
@@ -94,6 +95,12 @@ pub(crate) enum AttestError {
          output of `chancery bundle show` to the file of trust_bundle_path, or publish it at trust_bundle_url"
     )]
     UnknownServers,
+    #[error(
+        "the agent's state belongs to a machine with another /etc/machine-id, so this is a clone; run `chancery-agent join` with \
+         an invitation of its own. If it is the same machine and no other has this disk, delete {}",
+        .0.display()
+    )]
+    Clone(std::path::PathBuf),
     #[error(transparent)]
     State(#[from] chancery_client::state::StateError),
     #[error("TLS: {0}")]
@@ -148,6 +155,20 @@ pub(crate) enum Standing {
 pub(crate) async fn load_or_attest(
     context: AttestContext<'_>,
 ) -> Result<(State, Standing), AttestError> {
+    let machine = machine_id();
+    let is_clone = is_of_other_machine(&context.config.data_dir, machine.as_deref());
+    let loaded = load_or_attest_as(context, is_clone).await?;
+    if let Some(Err(error)) = machine.map(|id| context.store.save_machine(&id)) {
+        tracing::warn!(%error, "cannot record the machine ID; the next start tries again");
+    }
+    Ok(loaded)
+}
+
+/// A clone keeps only the roots of the stored state, until its own attestation replaces that.
+async fn load_or_attest_as(
+    context: AttestContext<'_>,
+    is_clone: bool,
+) -> Result<(State, Standing), AttestError> {
     let AttestContext {
         config,
         used,
@@ -173,6 +194,20 @@ pub(crate) async fn load_or_attest(
         tracing::info!("trust_bundle_path has a new trust bundle; using it");
     }
     let roots = new_roots.unwrap_or(stored);
+    if is_clone && state.is_some() {
+        let token = context
+            .token
+            .filter(|token| used.is_new_token(token, config.join_token_file.as_deref()));
+        if token.is_none() && !has_attestor(context) {
+            return Err(AttestError::Clone(config.data_dir.join(MACHINE_NAME)));
+        }
+        tracing::warn!(
+            "the stored state belongs to a machine with another ID; attesting as a new host"
+        );
+        return attest_first(AttestContext { token, ..context }, Some(roots))
+            .await
+            .map(valid);
+    }
     let Some(state) = state else {
         return attest_first(context, Some(roots)).await.map(valid);
     };

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use chancery_api::chancery::invite::v1::RedeemResponse;
+use chancery_base::machine_id::machine_id;
 use chancery_base::printable;
 use chancery_base::secret_file::SecretFile;
 use chancery_client::state::{self, Kept, State};
@@ -61,11 +62,14 @@ impl Join {
         let is_serving = old
             .as_ref()
             .is_some_and(|old| machine.check_health(&old.socket_path, &["-check"]).is_ok());
-        let state = stored_state(
-            &old.as_ref()
-                .map_or_else(|| machine.data_dir(), |old| old.data_dir.clone()),
-        );
-        let joiner = Joiner::new(line.clone(), &machine);
+        let data_dir = old
+            .as_ref()
+            .map_or_else(|| machine.data_dir(), |old| old.data_dir.clone());
+        // The state of a clone is another host's.
+        let clone_id = machine_id().filter(|id| state::is_of_other_machine(&data_dir, Some(id)));
+        let state = stored_state(&data_dir).filter(|_| clone_id.is_none());
+        let agent_id = state.as_ref().map(|state| state.svid.id.as_str());
+        let joiner = Joiner::new(line.clone(), &machine).on_host(agent_id, clone_id.as_deref());
         // A repeat does not need the cluster, because its invitation may have expired.
         if let Some(old) = &old
             && let Some(file) = &old.join_token_file
@@ -75,7 +79,8 @@ impl Join {
             if let Some(state) = state.filter(|_| !is_serving) {
                 let wait = std::mem::take(&mut machine.wait);
                 let offer = Joiner::new(line, &machine)
-                    .check(Some(&state.svid.id))
+                    .on_host(Some(&state.svid.id), None)
+                    .check()
                     .await;
                 machine.wait = wait;
                 ensure!(
@@ -89,9 +94,7 @@ impl Join {
             };
         }
 
-        let offer = joiner
-            .check(state.as_ref().map(|state| state.svid.id.as_str()))
-            .await?;
+        let offer = joiner.check().await?;
         let text = existing.unwrap_or_else(|| {
             configuration(&machine, &offer.trust_domain, line.addresses.clone())
         });

@@ -21,7 +21,6 @@ use crate::config::Config;
 use crate::log::{self, LogLevels};
 use crate::manager::Manager;
 use crate::plugins::AgentPlugins;
-use crate::revocations::Revocations;
 use crate::running::Running;
 use crate::telemetry::Endpoints;
 use crate::workload::{self, Workloads, broker};
@@ -138,11 +137,8 @@ async fn serve(
     service.status("Waiting for a server to send the registration entries of this host");
     let (snapshots, demand) = (manager.subscribe(), manager.demand());
     let settings = config.workload_settings(&plugins.all);
-    let revocations = config
-        .watch_revocations
-        .then(|| Revocations::open(&config.data_dir));
-    let follower = revocations.clone().map(|all| all.follow(manager.servers()));
-    let _follower: JoinSet<()> = follower.into_iter().collect();
+    let revocations = manager.revocations();
+    let _follower = JoinSet::from_iter([revocations.clone().follow(manager.servers())]);
     let agent = manager.status();
     let workloads = Workloads::new(
         snapshots.clone(),
@@ -172,9 +168,7 @@ async fn serve(
         if snapshots.clone().wait_for(Option::is_some).await.is_err() {
             return Ok(());
         }
-        if let Some(revocations) = &revocations {
-            let _ = tokio::time::timeout(REVOCATIONS_WAIT, revocations.first_attempt()).await;
-        }
+        let _ = tokio::time::timeout(REVOCATIONS_WAIT, revocations.first_attempt()).await;
         let socket = config.socket_path.display();
         let listener = workload::listen(&config.socket_path, config.socket_folders);
         let listener = listener.with_context(|| format!("socket {socket}"))?;

@@ -102,8 +102,6 @@ pub(crate) struct Config {
     pub(crate) enable_wit_svids: bool,
     /// Whether the agent creates proof tokens for workloads.
     pub(crate) enable_proof_tokens: bool,
-    /// Whether the agent follows the revocations of swarms.
-    pub(crate) watch_revocations: bool,
     /// What the folders of its sockets must meet.
     pub(crate) socket_folders: crate::workload::SocketFolders,
     /// Limits for callers of the Workload API.

@@ -100,8 +100,8 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     if enable_proof_tokens && !enable_wit_svids && !file.has_problem("enable_wit_svids") {
         file.report("enable_proof_tokens", "needs enable_wit_svids = true");
     }
-    let watch_revocations = file.or("watch_revocations", boolean(), "false",
-        "Whether the agent receives the [revocations of swarms](guides/agent/revocations.md), sends them to workloads, and refuses revoked JWT-SVIDs.");
+    file.or("watch_revocations", boolean(), "true",
+        "Has no effect: the agent always follows the [revocations of swarms](guides/agent/revocations.md).");
     let allow_open_socket_dir = file.or("allow_open_socket_dir", boolean(), "false",
         "Whether the agent's sockets may be in a directory that other users can write to, such as an `emptyDir` of Kubernetes. Those users can replace a socket and give workloads a false trust bundle.");
     let log_level: String = file.or("log_level", one_of(&["panic", "fatal", "error", "warn", "info", "debug", "trace"]), "\"info\"",
@@ -151,7 +151,6 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         allowed_foreign_jwt_claims,
         enable_wit_svids,
         enable_proof_tokens,
-        watch_revocations,
         socket_folders: if allow_open_socket_dir { SocketFolders::MayBeOpen } else { SocketFolders::Closed },
         limits,
         cache,

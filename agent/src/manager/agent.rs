@@ -48,6 +48,7 @@ use crate::lock::{self, Lock};
 use crate::locks::Locks;
 use crate::plugins::{AgentPlugins, OwnCredential};
 use crate::refusals::denial_reason;
+use crate::revocations::Revocations;
 use crate::snapshot::Snapshots;
 use crate::telemetry::{self, ServerCall};
 use crate::workload::check_unused;
@@ -132,6 +133,9 @@ pub(super) struct Agent {
     pub(super) server_clock: Arc<ServerClock>,
     pub(super) last_sync: LastSync,
     pub(super) locks: Locks,
+    pub(super) revocations: Revocations,
+    /// A restore has lost the record of its SVID.
+    must_renew: AtomicBool,
     _lock: Lock,
 }
 
@@ -202,6 +206,8 @@ impl Agent {
             server_clock: Arc::new(ServerClock::new(environment::now())),
             last_sync: LastSync::default(),
             locks: Locks::open(&config.data_dir),
+            revocations: Revocations::open(&config.data_dir),
+            must_renew: AtomicBool::new(false),
             _lock: lock,
             token,
             config,
@@ -247,6 +253,11 @@ impl Agent {
     pub(super) fn note_known_server(&self) {
         self.unknown_servers().reset();
         self.doubts.note_success();
+    }
+
+    pub(super) fn take_on(&self, duties: chancery_api::chancery::watch::v1::Duties) {
+        self.revocations.set_has_swarms(duties.follows_revocations);
+        self.must_renew.store(duties.must_renew, Ordering::Relaxed);
     }
 
     pub(super) fn is_reattestable(&self) -> bool {
@@ -349,6 +360,7 @@ impl Agent {
             ..next
         };
         *self.configured() = None;
+        self.must_renew.store(false, Ordering::Relaxed);
         self.file.save_current(&state);
         self.doubts.reset();
         self.set_locked(false);

@@ -243,6 +243,9 @@ impl RegistryFollower {
     ) -> Result<(), ClusterError> {
         let (more, feed_index, anew) = (part.more, part.feed_index, part.anew);
         let refused_ids = part.refused_ids.take().unwrap_or_default();
+        if let Some(duties) = part.duties.take() {
+            self.agent.take_on(duties);
+        }
         let holds = std::mem::take(&mut part.holds);
         let nodes = std::mem::take(&mut part.nodes);
         if !nodes.is_empty() {

@@ -128,6 +128,11 @@ impl Manager {
         self.agent.locks.clone()
     }
 
+    /// The revocations of swarms.
+    pub(crate) fn revocations(&self) -> crate::revocations::Revocations {
+        self.agent.revocations.clone()
+    }
+
     /// The servers, called with the agent's identity.
     pub(crate) fn servers(&self) -> Arc<Servers> {
         Arc::clone(self.agent.servers())

@@ -19,7 +19,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(6);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Pause if the server has no such stream.
-const UNIMPLEMENTED_PAUSE: Duration = Duration::from_secs(60);
+const UNIMPLEMENTED_PAUSE: Duration = Duration::from_secs(600);
 /// A stream that lasted this long resets the pauses.
 const STABLE_STREAM: Duration = Duration::from_secs(2);
 /// Time without a stream from which that is a condition. An election or a failover takes less.
@@ -45,7 +45,8 @@ pub(super) async fn run(revocations: &Revocations, servers: &Servers) {
         }
         let code = ended.as_ref().err().map(Status::code);
         // A renewal of the agent's own SVID can also end the stream for a moment.
-        let is_outage = outage.elapsed() >= OUTAGE_MIN || code == Some(Code::Unimplemented);
+        // SPIRE's server has no swarms.
+        let is_outage = outage.elapsed() >= OUTAGE_MIN && code != Some(Code::Unimplemented);
         if let Err(status) = &ended
             && is_outage
         {
@@ -54,11 +55,6 @@ pub(super) async fn run(revocations: &Revocations, servers: &Servers) {
         }
         match ended {
             Err(_) if logged == code || !is_outage => {}
-            Err(_) if code == Some(Code::Unimplemented) => {
-                tracing::warn!(
-                    "the server does not send revocations: it is SPIRE's server, or too old; unset watch_revocations"
-                );
-            }
             Err(status) => {
                 let error = status.message();
                 tracing::warn!(error, "cannot watch revocations; retrying");

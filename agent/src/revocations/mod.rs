@@ -16,6 +16,7 @@ use chancery_api::chancery::swarm::v1::WatchRevocationsResponse;
 use chancery_base::environment::{self, Clock as _, SystemClock};
 use chancery_client::servers::Servers;
 use chancery_conditions::catalogue::revocations::REVOCATIONS_NOT_RECEIVED;
+use chancery_identity::swarm::is_segment;
 use tokio::sync::watch;
 
 use list::{Record, RevocationList};
@@ -34,6 +35,12 @@ struct State {
     confirmations: u64,
     /// A stream is open and has sent the complete list.
     is_watching: bool,
+    /// Whether the cluster has swarms; `None` if its servers do not say that.
+    has_swarms: Option<bool>,
+    /// The agent is about to serve workloads.
+    is_awaited: bool,
+    /// A workload has asked for the list.
+    has_readers: bool,
     /// A stream has failed since the agent started.
     has_failed: bool,
     /// From the last message of a node.
@@ -43,16 +50,39 @@ struct State {
 }
 
 impl Revocations {
-    /// Receives revocations from `servers` until the future is dropped.
+    /// Receives revocations from `servers` until the future is dropped. A cluster without swarms costs no stream.
     pub(crate) async fn follow(self, servers: Arc<Servers>) {
+        let is_needed = |state: &State| {
+            state.has_swarms == Some(true)
+                || state.has_readers
+                || state.is_awaited && state.has_swarms.is_none()
+        };
+        // `self` is a sender, so this cannot fail.
+        let _ = self.0.subscribe().wait_for(is_needed).await;
         follow::run(&self, &servers).await;
     }
 
-    /// Waits until the first stream has sent the complete list or has failed.
+    pub(crate) fn set_has_swarms(&self, has_swarms: bool) {
+        self.0
+            .send_modify(|state| state.has_swarms = Some(has_swarms));
+    }
+
+    /// Waits until the first stream has sent the complete list or has failed, if one is needed. Call it when a server has
+    /// sent the entries, and with them whether it has swarms.
     pub(crate) async fn first_attempt(&self) {
-        let has_result = |state: &State| state.confirmations > 0 || state.has_failed;
-        // `self` is a sender, so this cannot fail.
+        self.0.send_modify(|state| state.is_awaited = true);
+        let has_result = |state: &State| {
+            state.confirmations > 0 || state.has_failed || state.has_swarms == Some(false)
+        };
         let _ = self.0.subscribe().wait_for(has_result).await;
+    }
+
+    /// Whether this may be the ID of an AI agent whose revocation has not arrived, because no list has.
+    pub(crate) fn is_in_doubt(&self, id: &str) -> bool {
+        let state = self.0.borrow();
+        state.has_swarms == Some(true)
+            && state.confirmations == 0
+            && id.rsplit('/').next().is_some_and(is_segment)
     }
 
     /// Whether a SPIFFE ID, or one that it is within, is revoked.
@@ -72,6 +102,8 @@ impl Revocations {
 
     /// A reader that starts with all revocations.
     pub(crate) fn reader(&self) -> Reader {
+        self.0
+            .send_if_modified(|state| !std::mem::replace(&mut state.has_readers, true));
         Reader {
             states: self.0.subscribe(),
             position: 0,

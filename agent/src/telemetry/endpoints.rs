@@ -212,10 +212,9 @@ fn record_state(running: &Running) {
     gauge!(names::SVIDS, "type" => "jwt").set(counts.jwt_svids as f64);
     gauge!(names::SVIDS, "type" => "store").set(counts.stored_svids as f64);
     gauge!(names::SVIDS, "type" => "wit").set(counts.wit_svids as f64);
-    if let Some(revocations) = &running.workloads.revocations {
-        gauge!(names::REVOCATIONS).set(revocations.count() as f64);
-        gauge!(names::REVOCATIONS_UP).set(f64::from(revocations.is_watching()));
-    }
+    let revocations = &running.workloads.revocations;
+    gauge!(names::REVOCATIONS).set(revocations.count() as f64);
+    gauge!(names::REVOCATIONS_UP).set(f64::from(revocations.is_watching()));
     let x509 = [("svid_type", "X509")];
     spire::set("lru_cache_record_map_size", &x509, counts.entries as f64);
     spire::set("lru_cache_svid_map_size", &x509, counts.x509_svids as f64);

@@ -34,8 +34,8 @@ declare! {
     ENTRIES: Gauge "entries" "" "Registration entries of this agent.";
     SVIDS: Gauge "cached_svids" "type" "Cached SVIDs: x509, jwt, wit, or store for those of SVID stores.";
     MISSING: Gauge "missing_svids" "" "Identities of workloads that have no valid SVID, because no server signs one.";
-    REVOCATIONS: Gauge "revocations" "" "Known revocations of swarms that have not ended. Only with watch_revocations.";
-    REVOCATIONS_UP: Gauge "revocations_stream_up" "" "Whether a node sends revocations now. Only with watch_revocations.";
+    REVOCATIONS: Gauge "revocations" "" "Known revocations of swarms that have not ended.";
+    REVOCATIONS_UP: Gauge "revocations_stream_up" "" "Whether a node sends revocations now.";
     STORE_OPERATIONS: Counter "svid_store_operations_total" "store operation result" "Writes to and deletions from SVID stores.";
     STORE_PROBLEMS: Gauge "svid_store_problems" "store" "Secrets that are not current because a request failed or their entry is invalid.";
     PLUGIN_UP: Gauge "plugin_up" "type name" "Whether an external plugin runs.";

@@ -121,7 +121,7 @@ impl Workloads {
         snapshots: Snapshots,
         demand: Demand,
         requester: Arc<Requester>,
-        revocations: Option<Revocations>,
+        revocations: Revocations,
         locks: Locks,
         agent_id: impl Fn() -> String + Send + Sync + 'static,
         settings: Settings,
@@ -162,7 +162,7 @@ impl Workloads {
                 .enable_proof_tokens
                 .then_some(proof_tokens::SERVICE),
         );
-        names.extend(self.revocations.as_ref().map(|_| revocations::SERVICE));
+        names.push(revocations::SERVICE);
         if let Some(settings) = self.settings.sds.clone() {
             routes = routes.add_service(Server::new(Sds::new(Arc::clone(&self), settings)));
             names.push(sds::SERVICE);

@@ -28,11 +28,7 @@ impl Methods for RevocationsApi {
         if request.uri().path() != WATCH {
             return Err(grpc::unknown_method(request.uri().path()));
         }
-        let revocations = self.0.revocations.as_ref().ok_or_else(|| {
-            Status::unimplemented(
-                "revocations are disabled; set watch_revocations in the agent's configuration",
-            )
-        })?;
+        let revocations = &self.0.revocations;
         let (workload, ()) = self.0.read(request).await?;
         let rate = self.0.settings.limits.rates.watch_revocations;
         let limiter = &self.0.rate_limiter;
@@ -102,7 +98,7 @@ mod tests {
     #[tokio::test]
     async fn watch_sends_revocations_only_while_the_caller_has_an_identity() {
         let revocations = Revocations::default();
-        let (settings, known) = (Settings::default(), Some(revocations.clone()));
+        let (settings, known) = (Settings::default(), revocations.clone());
         let server = Server::start_with(settings, Demand::default(), None, known);
         server.publish(&Host::default().entry("a", &[&own_selector()], ""));
         let mut client = RevocationsClient::new(channel(&server.socket()).await);

@@ -146,8 +146,13 @@ impl WorkloadApi {
         let claims = &self.0.settings.allowed_foreign_jwt_claims;
         let (token, audience) = (&request.svid, &request.audience);
         let claims = validate(token, audience, bundles, claims, environment::now())?;
-        let (id, revocations) = (&claims.spiffe_id, self.0.revocations.as_ref());
-        if revocations.is_some_and(|revocations| revocations.is_revoked(id)) {
+        let (id, revocations) = (&claims.spiffe_id, &self.0.revocations);
+        if revocations.is_in_doubt(id) {
+            return Err(Status::unavailable(format!(
+                "cannot tell whether {id} is revoked: no server has sent the revocations yet; try again"
+            )));
+        }
+        if revocations.is_revoked(id) {
             return Err(Status::invalid_argument(format!("{id} is revoked")));
         }
         let issued_at = UnverifiedJwt::read(token).issued_at.unwrap_or(0);

@@ -85,14 +85,14 @@ impl Server {
     }
 
     pub(crate) fn start(settings: Settings, demand: Demand) -> Self {
-        Self::start_with(settings, demand, None, None)
+        Self::start_with(settings, demand, None, Revocations::default())
     }
 
     pub(super) fn start_with(
         settings: Settings,
         demand: Demand,
         wit_renewer: Option<WitRenewer>,
-        revocations: Option<Revocations>,
+        revocations: Revocations,
     ) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let listener =

@@ -47,7 +47,7 @@ pub(crate) struct Workloads {
     /// `None` if WIT-SVIDs are disabled.
     pub(super) wit_renewer: Option<WitRenewer>,
     /// `None` unless the agent watches them.
-    pub(crate) revocations: Option<Revocations>,
+    pub(crate) revocations: Revocations,
     pub(super) locks: Locks,
     pub(super) agent_id: AgentId,
     jwt_svids: JwtSvids,
@@ -60,7 +60,7 @@ type AgentId = Box<dyn Fn() -> String + Send + Sync>;
 pub(super) struct Sources {
     pub(super) jwt_svids: JwtSvids,
     pub(super) wit_renewer: Option<WitRenewer>,
-    pub(super) revocations: Option<Revocations>,
+    pub(super) revocations: Revocations,
     pub(super) locks: Locks,
     pub(super) agent_id: AgentId,
 }

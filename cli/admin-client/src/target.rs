@@ -3,7 +3,9 @@
 //! Flags come before variables, and variables before the current context. The admin socket is the
 //! default. A command that names a socket reads no context, so it works whatever their state is.
 
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::sync::Arc;
 
 use chancery_cli::CONNECTION_FLAGS;
@@ -37,8 +39,8 @@ pub struct TargetFlags {
     #[arg(long, value_name = "NAME", help_heading = CONNECTION_FLAGS)]
     pub context: Option<String>,
     /// Calls a cluster over the network: the API addresses of some of its servers, separated by commas
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', help_heading = CONNECTION_FLAGS)]
-    server: Vec<HostPort>,
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = ServerFlag::address, help_heading = CONNECTION_FLAGS)]
+    server: Vec<ServerFlag>,
     /// PEM file with the trust bundle that verifies the servers, if no context has their keys
     #[arg(long = "trustBundle", value_name = "FILE", help_heading = CONNECTION_FLAGS)]
     trust_bundle: Option<PathBuf>,
@@ -51,6 +53,33 @@ pub struct TargetFlags {
     /// SPIFFE ID of the SVID to authenticate with; by default the first one
     #[arg(long = "clientSpiffeID", value_name = "ID", help_heading = CONNECTION_FLAGS)]
     client_spiffe_id: Option<String>,
+}
+
+/// A value of `-server`: an address to call. A verb that acts on a server also accepts its name.
+#[derive(Debug, Clone)]
+pub struct ServerFlag {
+    text: String,
+    is_address: bool,
+}
+
+impl ServerFlag {
+    fn address(text: &str) -> Result<Self, <HostPort as FromStr>::Err> {
+        Ok(Self {
+            text: text.parse::<HostPort>()?.to_string(),
+            is_address: true,
+        })
+    }
+
+    /// The parser for a verb that calls [`TargetFlags::take_server_names`].
+    ///
+    /// # Errors
+    /// None; clap needs this signature.
+    pub fn address_or_name(text: &str) -> Result<Self, Infallible> {
+        Ok(Self::address(text).unwrap_or_else(|_| Self {
+            text: text.to_owned(),
+            is_address: false,
+        }))
+    }
 }
 
 /// What a verb is about.
@@ -81,6 +110,14 @@ pub struct Remote {
 }
 
 impl TargetFlags {
+    /// Removes the values of `-server` that are no addresses, and returns them.
+    pub fn take_server_names(&mut self) -> Vec<String> {
+        self.server
+            .extract_if(.., |flag| !flag.is_address)
+            .map(|flag| flag.text)
+            .collect()
+    }
+
     /// Chooses the target. It does not connect.
     ///
     /// # Errors
@@ -170,7 +207,7 @@ impl TargetFlags {
                 };
                 list.split(',').map(parse).collect()
             }
-            _ => Ok(self.server.iter().map(ToString::to_string).collect()),
+            _ => Ok(self.server.iter().map(|flag| flag.text.clone()).collect()),
         }
     }
 

@@ -79,7 +79,6 @@ pub(crate) fn agent(setup: &Setup, cluster: &Cluster) -> String {
         socket_path = (text(&files.socket))
         enable_wit_svids = swarms
         enable_proof_tokens = swarms
-        watch_revocations = swarms
 
         [node_attestor.x509pop]
         certificate_path = (text(&credential.certificate(setup)))

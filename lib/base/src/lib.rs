@@ -41,6 +41,7 @@ pub mod golden;
 pub mod host_name;
 mod lock;
 pub mod log_file;
+pub mod machine_id;
 pub mod own_files;
 pub mod package;
 pub mod printable;

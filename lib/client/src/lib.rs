@@ -24,6 +24,7 @@
 pub mod attest;
 pub mod bundle_change;
 pub mod credentials;
+pub mod lasting_key;
 pub mod locks;
 #[doc(hidden)]
 pub mod missed_roots;

@@ -4,8 +4,8 @@
 //! state is one file of mode 0600 in a folder of mode 0700. It is synced and replaced atomically,
 //! so that a crash leaves either the old or the new state.
 //!
-//! Three more files can exist: a state that the cluster has refused, the key of an attestation
-//! with a join token that has not finished, and the cluster's ID.
+//! More files can exist: a state that the cluster has refused, the key of an attestation with a join token
+//! that has not finished, the lasting key, the cluster's ID, and the ID of the machine.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -32,6 +32,12 @@ const REFUSED_NAME: &str = "agent.refused.json";
 const TOKEN_KEY_NAME: &str = "agent.token-key";
 /// A file of its own, because older agents refuse a state with unknown fields.
 const CLUSTER_NAME: &str = "agent.cluster.json";
+/// Contains the SHA-256 of an agent's ID, followed by a key as PKCS#8 DER.
+const LASTING_KEY_NAME: &str = "agent.lasting-key";
+/// Contains the digest of the ID of the machine that the state belongs to.
+pub const MACHINE_NAME: &str = "agent.machine-id";
+/// Contains the join token for which the members of a department's cluster vouch.
+const OWN_TOKEN_NAME: &str = "agent.own-token";
 /// Prefix of all files of an agent.
 const PREFIX: &str = "agent.";
 /// A state with many roots is far smaller.
@@ -265,6 +271,64 @@ impl Store {
         }
     }
 
+    fn read_beside(&self, name: &str) -> Option<Zeroizing<Vec<u8>>> {
+        SecretFile::document(&self.beside(name).path, BYTES_MAX)
+            .read()
+            .ok()
+    }
+
+    fn write_beside(&self, name: &str, bytes: &[u8]) -> Result<(), StateError> {
+        let file = self.beside(name);
+        chancery_base::replace_file(&file.path, bytes).map_err(|e| file.failed(e))
+    }
+
+    /// PKCS#8 DER.
+    pub(crate) fn lasting_key(&self) -> Option<Zeroizing<Vec<u8>>> {
+        Some(Zeroizing::new(
+            self.read_beside(LASTING_KEY_NAME)?
+                .get(SHA256.output_len()..)?
+                .to_vec(),
+        ))
+    }
+
+    /// Another agent gets a new key, so that hosts from one disk image share none.
+    pub(crate) fn is_lasting_key_of(&self, agent_id: &str) -> bool {
+        let owner = digest(&SHA256, agent_id.as_bytes());
+        self.read_beside(LASTING_KEY_NAME)
+            .is_some_and(|bytes| bytes.starts_with(owner.as_ref()))
+    }
+
+    pub(crate) fn save_lasting_key(&self, agent_id: &str, key: &[u8]) -> Result<(), StateError> {
+        let bytes = Zeroizing::new([digest(&SHA256, agent_id.as_bytes()).as_ref(), key].concat());
+        self.write_beside(LASTING_KEY_NAME, &bytes)
+    }
+
+    /// Records that the state belongs to this machine.
+    pub fn save_machine(&self, machine_id: &str) -> Result<(), StateError> {
+        match self.read_beside(MACHINE_NAME) {
+            Some(stored) if *stored == machine_id.as_bytes() => Ok(()),
+            _ => self.write_beside(MACHINE_NAME, machine_id.as_bytes()),
+        }
+    }
+
+    /// The token with which a department's server asks to be admitted. It stays until [`Self::forget_own_token`].
+    pub fn own_token(&self) -> Result<Zeroizing<String>, StateError> {
+        if let Some(token) = self
+            .read_beside(OWN_TOKEN_NAME)
+            .and_then(|bytes| String::from_utf8(bytes.to_vec()).ok())
+        {
+            return Ok(Zeroizing::new(token));
+        }
+        let token = Zeroizing::new(hex::encode(chancery_base::environment::random::<16>()));
+        self.write_beside(OWN_TOKEN_NAME, token.as_bytes())
+            .map(|()| token)
+    }
+
+    /// Call it when the state of its attestation is saved.
+    pub fn forget_own_token(&self) -> Result<(), StateError> {
+        self.beside(OWN_TOKEN_NAME).forget()
+    }
+
     fn beside(&self, name: &str) -> Self {
         Self {
             path: self.path.with_file_name(name),
@@ -279,6 +343,14 @@ impl Store {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether the state in this folder belongs to another machine than the one with this ID.
+pub fn is_of_other_machine(dir: &Path, machine_id: Option<&str>) -> bool {
+    let stored = std::fs::read_to_string(dir.join(MACHINE_NAME)).ok();
+    stored
+        .zip(machine_id)
+        .is_some_and(|(stored, own)| stored != own)
 }
 
 /// Parses a stored state.

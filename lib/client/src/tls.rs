@@ -109,7 +109,8 @@ pub(crate) fn config_with_key(
         trust,
         algorithms: provider.signature_verification_algorithms,
     };
-    let config = rustls::ClientConfig::builder_with_provider(provider)
+    let clock = chancery_tls::TlsClock::new(Arc::new(chancery_base::environment::SystemClock));
+    let config = rustls::ClientConfig::builder_with_details(provider, Arc::new(clock))
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));

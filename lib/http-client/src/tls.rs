@@ -9,7 +9,6 @@ use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_na
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::time_provider::TimeProvider;
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 
 /// Trusted certificates. A server's certificate must lead to one of them, or be one of them.
@@ -98,11 +97,14 @@ impl Tls {
     /// The key of the client certificate cannot be used.
     pub fn build(self) -> Result<Arc<ClientConfig>, String> {
         let provider = chancery_tls::default_provider();
-        let builder = ClientConfig::builder_with_details(provider, Arc::new(Time(self.clock)))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .dangerous()
-            .with_custom_certificate_verifier(self.verifier);
+        let builder = ClientConfig::builder_with_details(
+            provider,
+            Arc::new(chancery_tls::TlsClock::new(self.clock)),
+        )
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .dangerous()
+        .with_custom_certificate_verifier(self.verifier);
         let config = match self.identity {
             Some((chain, key)) => builder.with_client_auth_cert(chain, key),
             None => Ok(builder.with_no_client_auth()),
@@ -215,15 +217,5 @@ fn check_configured(der: &[u8], time: UnixTime) -> Result<(), CertificateError> 
             Err(CertificateError::InvalidPurpose)
         }
         _ => Ok(()),
-    }
-}
-
-#[derive(Debug)]
-struct Time(Arc<dyn Clock>);
-
-impl TimeProvider for Time {
-    fn current_time(&self) -> Option<UnixTime> {
-        let ms = self.0.now_unix_ms().try_into().ok()?;
-        Some(UnixTime::since_unix_epoch(Duration::from_millis(ms)))
     }
 }

@@ -154,7 +154,9 @@ pub fn revoked_with(path: &str) -> impl Iterator<Item = Cow<'_, str>> {
     ancestors(path).map(Cow::from).chain(user.map(Cow::from))
 }
 
-fn is_segment(text: &str) -> bool {
+/// Whether this has the form of the last segment of an agent's path.
+#[must_use]
+pub fn is_segment(text: &str) -> bool {
     text.len() == SEGMENT_CHARS && text.bytes().all(|c| ALPHABET.contains(&c))
 }
 

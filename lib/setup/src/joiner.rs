@@ -36,6 +36,10 @@ pub struct Joiner {
     line: InvitationLine,
     id: Vec<u8>,
     wait: Duration,
+    /// The agent that this host is, or was.
+    agent_id: String,
+    /// This server belongs to a cluster already.
+    pub is_member: bool,
 }
 
 impl Joiner {
@@ -47,7 +51,22 @@ impl Joiner {
             line,
             id,
             wait: machine.wait,
+            agent_id: String::new(),
+            is_member: false,
         }
+    }
+
+    /// For a host: the ID of its stored agent, and if it is a clone of another host, its own machine ID.
+    #[must_use]
+    pub fn on_host(mut self, agent_id: Option<&str>, clone_id: Option<&str>) -> Self {
+        self.id.extend(
+            clone_id
+                .filter(|own| !self.id.ends_with(own.as_bytes()))
+                .unwrap_or_default()
+                .as_bytes(),
+        );
+        agent_id.unwrap_or_default().clone_into(&mut self.agent_id);
+        self
     }
 
     /// Whether this machine has ever used an invitation.
@@ -64,13 +83,8 @@ impl Joiner {
     ///
     /// # Errors
     /// The cluster cannot be reached or refuses the invitation, or the clocks differ.
-    pub async fn check(&self, agent_id: Option<&str>) -> anyhow::Result<RedeemResponse> {
-        let agent_id = agent_id.unwrap_or_default().to_owned();
-        self.call(&RedeemRequest {
-            agent_id,
-            ..self.request(true)
-        })
-        .await
+    pub async fn check(&self) -> anyhow::Result<RedeemResponse> {
+        self.call(&self.request(true)).await
     }
 
     /// Listens on `bound`, and asks a member to connect to `advertised`.
@@ -94,6 +108,7 @@ impl Joiner {
     /// # Errors
     /// The cluster cannot be reached, or refuses the invitation.
     pub async fn redeem(&self, machine: &mut Machine<'_>) -> anyhow::Result<RedeemResponse> {
+        machine.make_room(&machine.secret(JOIN_ID), &self.id)?;
         machine.create_secret(&machine.secret(JOIN_ID), &self.id)?;
         self.call(&self.request(machine.is_dry_run())).await
     }
@@ -110,6 +125,8 @@ impl Joiner {
             proof: proof.as_ref().to_vec(),
             dry_run,
             addresses: self.line.addresses.clone(),
+            agent_id: self.agent_id.clone(),
+            is_member: self.is_member,
             ..Default::default()
         }
     }

@@ -9,6 +9,7 @@
 //! - Every policy allows TLS 1.3, which the peer port needs.
 
 pub mod client_check;
+mod clock;
 pub mod files;
 mod handshake;
 pub mod metrics_port;
@@ -22,6 +23,7 @@ use std::sync::{Arc, OnceLock};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{CipherSuite, NamedGroup};
 
+pub use clock::TlsClock;
 pub use handshake::{accept, report_refusal};
 
 /// The policy of this process, and the name of its counter of handshakes.

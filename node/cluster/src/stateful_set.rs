@@ -142,6 +142,7 @@ impl PodMembership {
             replaces: old.node_id,
             running_end_ms: 0,
             invited_on: 0,
+            creator: None,
         };
         self.write(Command::CreateNodeToken(CreateNodeToken {
             token: Some(token),

@@ -43,6 +43,10 @@ pub fn prepare(
     let parent_trust_domain = directory.cluster().trust_domain.clone();
     let enrolment = Enrolment {
         department: department.name.clone(),
+        prefix: match department.is_isolated() {
+            true => String::new(),
+            false => department.prefix.clone(),
+        },
         trust_domain: match department.is_isolated() {
             true => department.trust_domain.clone(),
             false => parent_trust_domain.clone(),
@@ -78,6 +82,7 @@ pub fn prepare(
         ..Entry::default()
     };
     let command = EnrolDepartment {
+        replaces: request.replaces,
         name: department.name.clone(),
         entries: (0..enrolment.nodes).map(entry).collect(),
         ttl,

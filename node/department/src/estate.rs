@@ -96,6 +96,7 @@ pub fn response(
         bundles: trust_domains.iter().filter_map(bundle).collect(),
         bundle_changes: Vec::new(),
         locks: Some(locks::passed_on(directory)),
+        servers: crate::returns::verdicts(directory, path),
         trust_domains,
     }
 }

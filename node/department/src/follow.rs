@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::cluster::v1::StatusResponse;
 use chancery_api::chancery::department::v1::estate_client::EstateClient;
-use chancery_api::chancery::department::v1::{AttachRequest, AttachResponse};
+use chancery_api::chancery::department::v1::{AttachRequest, AttachResponse, ServerVerdict};
 use chancery_api::chancery::lock::v1::Inherited;
 use chancery_base::backoff::Backoff;
 use chancery_base::environment;
@@ -70,6 +70,8 @@ pub struct Follower {
     pub this: Arc<dyn SelfStatus>,
     /// Seconds for which the parent's new roots should wait for this cluster's kubelets.
     pub bundle_sync_seconds: u32,
+    /// Receives what the parent says of this cluster's servers after a theft.
+    pub verdicts: watch::Sender<Vec<ServerVerdict>>,
 }
 
 /// An open stream, with its first response.
@@ -240,6 +242,8 @@ impl Follower {
         received: &mut ReceivedBundles,
         mut response: AttachResponse,
     ) -> Result<(), Status> {
+        self.verdicts
+            .send_replace(std::mem::take(&mut response.servers));
         let changes = std::mem::take(&mut response.bundle_changes);
         let whole = received.receive(&mut response.bundles, changes);
         whole.map_err(Status::unavailable)?;

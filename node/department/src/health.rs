@@ -8,7 +8,7 @@ use chancery_api::chancery::cluster::v1::{
 use chancery_api::chancery::department::v1::AttachRequest;
 use chancery_conditions::catalogue::authorities::PARENT_LOCKED_OUT;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::{Child, ChildHealth};
+use chancery_raft_store::model::{Child, ChildHealth, Invited};
 use prost::Message as _;
 
 use crate::locks;
@@ -18,6 +18,7 @@ const CLUSTERS_MAX: usize = 256;
 /// Bytes of a report after which further clusters are left out.
 const BYTES_MAX: usize = 128 << 10;
 const CONDITIONS_MAX: usize = 8;
+const PEOPLE_MAX: usize = 1_000;
 const MEMBERS_MAX: usize = 16;
 /// Longest name, and longest cause of a condition.
 const NAME_CHARS_MAX: usize = 255;
@@ -58,14 +59,15 @@ pub fn own(
         health: health.to_owned(),
         nodes: u32::try_from(status.members.len()).unwrap_or(u32::MAX),
         ready_nodes: u32::try_from(ready).unwrap_or(u32::MAX),
-        entries: directory.entry_count() as u64,
-        agents: directory.agent_count() as u64,
+        entries: directory.written_entry_count() as u64,
+        agents: directory.host_count() as u64,
         conditions,
         suspended: directory
             .departments()
             .own()
             .is_some_and(|own| own.suspended),
         cluster_id: status.cluster_id,
+        invited_people: invited_people(directory, now),
         bundle_sync_seconds,
         locks_digest: locks::digest_of(&locks::recorded(directory)),
         members: directory
@@ -74,6 +76,7 @@ pub fn own(
                 id: member.node_id.to_string(),
                 address: member.api_address.clone(),
                 key_sha256: hex::encode(&member.spki_sha256),
+                joined_through: member.joined_through,
             })
             .collect(),
         ..ClusterReport::default()
@@ -84,6 +87,31 @@ pub fn own(
         report.members.clear();
     }
     bounded([own].into_iter().chain(below))
+}
+
+/// What a report has of a person's name, subject or invitation: the same for all of them.
+pub fn person_digest(name: &str) -> u32 {
+    let bare = name
+        .rsplit([':', '/'])
+        .next()
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bare.as_bytes());
+    u32::from_be_bytes(digest.as_ref().first_chunk().copied().unwrap_or_default())
+}
+
+fn invited_people(directory: &Directory, now: i64) -> Vec<u32> {
+    let signed_in = directory
+        .access()
+        .invited_roles(now)
+        .map(|role| &role.subject);
+    let invited = directory
+        .invitations()
+        .filter(|one| one.kind() == Invited::Admin && one.uses_left() > 0 && now <= one.expires_at)
+        .map(|one| &one.name);
+    Vec::from_iter(BTreeSet::from_iter(
+        signed_in.chain(invited).map(|name| person_digest(name)),
+    ))
 }
 
 /// The record of what the downstream cluster with this path reported; `None` without a cluster ID.
@@ -195,8 +223,8 @@ fn own_reports(
     reports
 }
 
-/// The reports about all clusters below this one, on all levels. Without those that have lost their entry, or were
-/// replaced in a restore.
+/// The reports about all clusters below this one, on all levels. Without those that have lost their entry, or do not
+/// count.
 pub fn all(directory: &Directory, now: i64) -> Vec<ClusterReport> {
     let records = directory.departments().health();
     let records = records.filter(|health| directory.downstream_entry(&health.path).is_some());
@@ -205,7 +233,7 @@ pub fn all(directory: &Directory, now: i64) -> Vec<ClusterReport> {
         .filter(|health| {
             directory
                 .child(&health.path, &health.cluster_id)
-                .is_none_or(|child| !directory.is_replaced(child))
+                .is_none_or(|child| child.is_current())
         })
         .flat_map(|health| own_reports(directory, &attached, health, now))
         .collect()
@@ -238,6 +266,7 @@ pub fn differ_in_health(one: &[ClusterReport], other: &[ClusterReport]) -> bool 
             report.suspended,
             report.locks_digest,
             report.members.clone(),
+            report.invited_people.clone(),
             conditions,
         )
     };
@@ -291,7 +320,14 @@ fn bounded(reports: impl IntoIterator<Item = ClusterReport>) -> Vec<ClusterRepor
                 id: name(&member.id),
                 address: name(&member.address),
                 key_sha256: name(&member.key_sha256),
+                joined_through: member.joined_through,
             })
+            .collect(),
+        invited_people: report
+            .invited_people
+            .iter()
+            .copied()
+            .take(PEOPLE_MAX)
             .collect(),
         ..report
     };

@@ -27,6 +27,7 @@
 //! - A parent sends the estate only from state that a quorum confirms. A downstream cluster keeps
 //!   the last one that it has recorded.
 
+pub mod clusters;
 pub mod enrol;
 pub mod estate;
 pub mod follow;

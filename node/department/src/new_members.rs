@@ -9,11 +9,8 @@ use chancery_raft_store::model::{Agent, DownstreamMember};
 fn enrolled<'a>(directory: &'a Directory, name: &str) -> Vec<(&'a Agent, &'a DownstreamMember)> {
     let department = directory.departments().get(name).into_iter();
     department
-        .flat_map(|department| &department.enrolled)
-        .filter_map(|id| {
-            let agent: &Agent = directory.agent(&directory.entry(id)?.parent_path)?;
-            Some((agent, agent.member.as_deref().filter(|m| !m.removed)?))
-        })
+        .flat_map(|department| directory.enrolled_servers(department))
+        .filter_map(|agent| Some((&**agent, agent.member.as_deref().filter(|m| !m.removed)?)))
         .collect()
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chancery_api::chancery::department::v1::Membership;
+use chancery_api::chancery::department::v1::{Membership, ServerVerdict};
 use chancery_base::duration::format_duration;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::NoteDownstreamMember;
@@ -56,9 +56,20 @@ pub fn has_enrolled_window(directory: &Directory) -> bool {
 /// The members of this cluster, for its parent.
 pub(crate) fn membership(directory: &Directory) -> Membership {
     let cluster = directory.cluster();
+    // A thief with the PIN could use the next CA's key, so the parent must not count the removal yet.
+    let owed = directory
+        .rotations()
+        .owed
+        .iter()
+        .filter(|owed| owed.awaits_pin);
+    let with_pin = owed.flat_map(|owed| &owed.node_ids);
     Membership {
         cluster_id: cluster.id.clone(),
-        node_ids: directory.members().map(|member| member.node_id).collect(),
+        node_ids: directory
+            .members()
+            .map(|member| member.node_id)
+            .chain(with_pin.copied())
+            .collect(),
         last_node_id: cluster.last_node_id,
         past_cluster_ids: cluster
             .past_epochs
@@ -66,6 +77,26 @@ pub(crate) fn membership(directory: &Directory) -> Membership {
             .map(|past| past.cluster_id.clone())
             .collect(),
     }
+}
+
+/// What a downstream cluster with this path must know of its servers after a theft.
+pub(crate) fn verdicts(directory: &Directory, path: &str) -> Vec<ServerVerdict> {
+    let servers: Vec<_> = directory
+        .entries_named(path)
+        .filter(|entry| entry.downstream)
+        .filter_map(|entry| directory.agent(&entry.parent_path))
+        .filter_map(|agent| Some((agent, agent.member.as_deref()?)))
+        .collect();
+    if !servers.iter().any(|(_, member)| member.is_stolen) {
+        return Vec::new();
+    }
+    let verdicts = servers.iter().map(|(agent, member)| ServerVerdict {
+        cluster_id: member.cluster_id.clone(),
+        node_id: member.node_id,
+        is_stolen: member.is_stolen,
+        is_confirmed: !(agent.is_banned() || member.is_stolen || member.is_unconfirmed),
+    });
+    verdicts.collect()
 }
 
 /// The next removal to record for the downstream cluster that calls with `path`. Only agents that can
@@ -79,7 +110,14 @@ pub fn next_removal(
         true => {
             member.node_id <= reported.last_node_id && !reported.node_ids.contains(&member.node_id)
         }
-        false => reported.past_cluster_ids.contains(&member.cluster_id),
+        // After a drill, the original cluster still counts.
+        false => {
+            reported.past_cluster_ids.contains(&member.cluster_id)
+                && directory
+                    .child(path, &member.cluster_id)
+                    .is_none_or(|past| !past.is_current())
+                && crate::clusters::counts(directory, path, &reported.cluster_id)
+        }
     };
     directory
         .entries_named(path)
@@ -93,6 +131,7 @@ pub fn next_removal(
                 .filter(|member| !member.removed && is_gone(member))?;
             Some(NoteDownstreamMember {
                 path,
+                past_cluster_ids: Vec::new(),
                 member: DownstreamMember {
                     removed: true,
                     refused: member.cluster_id == reported.cluster_id,

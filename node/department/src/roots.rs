@@ -26,7 +26,7 @@ pub fn lacks_root(directory: &Directory, child: &Child) -> bool {
     directory
         .authorities_of(AuthorityKind::X509)
         .any(|a| a.status() == AuthorityStatus::Active && lacks_root_of(directory, child, a))
-        && !directory.is_replaced(child)
+        && child.is_current()
 }
 
 /// Whether a cluster has not confirmed the root of this X.509 authority.

@@ -13,6 +13,7 @@
 
 mod children;
 pub mod events;
+mod locked_out;
 mod quotas;
 mod schedule;
 mod time;
@@ -255,12 +256,22 @@ impl Housekeeping {
     }
 
     async fn prune_agents(&self) -> Result<(), PruneError> {
-        let Some(mut left) = self.agents else {
-            return Ok(());
-        };
         if !self.state.consensus().is_leader() {
             return Ok(());
         }
+        while let Some(command) =
+            self.candidates(|d, now| locked_out::hosts(d, now, self.return_within))
+        {
+            let outcome = self.propose(Command::PruneAgents(command)).await?;
+            entries_of(&outcome)
+                .for_each(|alias| events::cascade_deleted(&self.trust_domain, alias));
+            if outcome.removed == 0 {
+                break;
+            }
+        }
+        let Some(mut left) = self.agents else {
+            return Ok(());
+        };
         let mut count = 0;
         let result = async {
             while let Some(command) = self.candidates(|d, now| expired_agents(d, now, left)) {
@@ -539,6 +550,9 @@ mod tests {
                 expires_at,
                 origin: None,
                 running_end_ms: 0,
+                creator: None,
+                member: None,
+                name: None,
             };
             put(&mut directory, Table::JoinTokens, &[n; 32], &token);
         }

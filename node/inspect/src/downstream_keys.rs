@@ -3,6 +3,7 @@
 //! All servers of a cluster call with one SPIFFE ID, and its leader publishes the keys of all. So that ID is the origin
 //! of these records, and the theft of one server affects all of them.
 
+use chancery_department::sight::Sight;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -85,4 +86,35 @@ pub fn warnings(directory: &Directory, department: &Department, now: i64) -> Vec
             rfc3339(until)
         ));
     cas.into_iter().chain(keys).collect()
+}
+
+/// What the rotation after `lock -server` waits for; `None` if it does not.
+pub fn why_rotation_waits(directory: &Directory) -> Option<String> {
+    let owed = directory.rotations().owed.as_ref()?;
+    let members = owed
+        .node_ids
+        .iter()
+        .filter(|id| directory.member(**id).is_some());
+    let servers = directory
+        .stolen_servers_to_remove()
+        .map(|agent| crate::host_names::host_name(directory, &Sight::default(), &agent.path));
+    let waits = [
+        list(members.map(u64::to_string)).map(|ids| format!("node {ids} has left the cluster")),
+        list(servers).map(|names| {
+            format!(
+                "its cluster has removed {names}, and with an HSM has confirmed a new PIN; see `chancery status` there. If that \
+                 cluster is down, run `chancery rotate -compromised` here"
+            )
+        }),
+        owed.awaits_pin.then(|| {
+            "you have changed the PIN in the HSM and on all servers, and have run `chancery rotate -compromised -pinChanged`".to_owned()
+        }),
+    ];
+    let waits = Vec::from_iter(waits.into_iter().flatten());
+    (!waits.is_empty()).then(|| {
+        format!(
+            "the stolen keys are still trusted: the rotation waits until {}",
+            waits.join(", and until ")
+        )
+    })
 }

@@ -13,7 +13,7 @@ const ALIAS_SEARCHED_MAX: usize = 16;
 /// An alias with more entries than this counts as a group's, so that lists need not read them all.
 const NAMESAKES_SEARCHED_MAX: usize = 64;
 
-/// As in `chancery host list`. An alias that only one host has needs no suffix.
+/// As in `chancery host list`. Only the hosts of a group have a suffix.
 pub fn host_name(directory: &Directory, sight: &Sight, agent_path: &str) -> String {
     let is_shared = |alias: &str| {
         let mut entries = directory.entries_named(alias).enumerate();
@@ -24,7 +24,9 @@ pub fn host_name(directory: &Directory, sight: &Sight, agent_path: &str) -> Stri
         })
     };
     match alias_of(directory, sight, agent_path) {
-        Some(alias) if !is_shared(alias) => alias.trim_start_matches('/').to_owned(),
+        Some(alias) if !directory.is_confirmed_group(alias) && !is_shared(alias) => {
+            alias.trim_start_matches('/').to_owned()
+        }
         _ => full_name(directory, sight, agent_path)
             .unwrap_or_else(|| agent_path.trim_start_matches('/').to_owned()),
     }
@@ -56,6 +58,17 @@ pub fn find(directory: &Directory, sight: &Sight, text: &str) -> Result<Option<S
         .map(|entry| entry.parent_path.as_str())
         .chain(nodes.map(|agent| agent.path.as_str()));
     only_one(directory, name, candidates.filter(is_seen))
+}
+
+/// The path that a name or a SPIFFE ID stands for. In a department's own cluster, a name may leave out the prefix.
+pub fn path_of_name(directory: &Directory, text: &str) -> String {
+    let path = format!("/{}", relative(directory, text));
+    match directory.departments().own() {
+        Some(own) if !own.may_issue(&path) && !text.contains(':') && !text.starts_with('/') => {
+            format!("{}{path}", own.prefix)
+        }
+        _ => path,
+    }
 }
 
 /// As [`find`], among the locked hosts. These may have been evicted.

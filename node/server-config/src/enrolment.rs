@@ -1,6 +1,6 @@
 //! `upstream.enrolment_file`: the one key with which a department attaches to its parent.
 
-use chancery_config::{ConfigFile, path};
+use chancery_config::{ConfigFile, path, text};
 use chancery_identity::id::TrustDomain;
 use chancery_issuance::upstream::parent::Enrolment;
 use chancery_issuance::upstream::{ParentIdentity, ParentSettings, Proof, Settings};
@@ -24,7 +24,9 @@ pub(super) fn read(
     overrides: &crate::Overrides,
 ) -> Option<IsolatedParent> {
     #[rustfmt::skip]
-    let path = file.optional(KEY, path(), "none",
+    let prefix = file.optional("upstream.department_prefix", text(255), "any",
+        "Prefix of this cluster's department, such as `/shop`. The server refuses to start with the enrolment of another department, because the cluster would belong to that one for good.");
+    #[rustfmt::skip] let path = file.optional(KEY, path(), "none",
         "File that `chancery department enrol` wrote at the parent ([departments](reference/departments.md#a-cluster-of-its-own)). It replaces `upstream.authority` and `upstream.parent`; an isolated department may have another upstream CA beside it. Keep the file.")?;
     let conflict = format!("cannot be combined with {KEY}, which names the parent; remove it");
     if matches!(upstream, Some(Settings::Parent(_))) {
@@ -35,6 +37,13 @@ pub(super) fn read(
         return None;
     }
     let enrolment = file.check(KEY, Enrolment::read(&path))?;
+    if let Some(wanted) =
+        prefix.filter(|wanted| !enrolment.prefix.is_empty() && *wanted != enrolment.prefix)
+    {
+        let (name, found) = (&enrolment.department, &enrolment.prefix);
+        file.report(KEY, format!("is the enrolment of department {name} with the prefix {found}, but upstream.department_prefix is {wanted}; get the right one with `chancery department enrol`"));
+        return None;
+    }
     if own?.as_str() != enrolment.trust_domain {
         let (name, wanted) = (&enrolment.department, &enrolment.trust_domain);
         file.report(

@@ -49,6 +49,7 @@ pub(super) struct Api {
     pub(super) minter: MinterService,
     /// Issues the SVIDs of platforms' jobs.
     pub(super) exchange: Arc<Exchange>,
+    pub(super) locks: LocksService,
 }
 
 impl Api {
@@ -136,6 +137,9 @@ impl Api {
             has_parent: matches!(config.upstream, Some(Upstream::Parent(_)))
                 || config.isolated_parent.is_some(),
             exchanged_prefix: super::attestors::exchanged_prefix(config),
+            reports: parts.reports.clone(),
+            swarms: parts.swarms.peers.clone(),
+            cluster_secret_sha256: parts.node.plan.secret_sha256(),
         };
         let admin = AdminServices {
             driver,
@@ -185,10 +189,11 @@ impl Api {
             .add_to(swarm.add_to(spire.add_to(Services::default())))
             .with(InvitationsServer::new(invitations))
             .with(SettingsServer::new(parts.settings.clone()))
-            .with(LocksServer::new(locks))
+            .with(LocksServer::new(locks.clone()))
             .with(RotationServer::new(rotation))
             .with(HealthServer::new(health));
         Self {
+            locks,
             minter: swarm.minter(),
             exchange: Arc::new(exchange),
             services: GateLayer::new(gate, parts.process.audit.clone()).layer(services),

@@ -148,6 +148,15 @@ pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
     );
     tasks.spawn(housekeeping.run());
     tasks.spawn(chancery_lock_services::upkeep(cluster.state.clone()));
+    let issuance = &config.issuance;
+    let default_ttl = issuance
+        .default_x509_svid_ttl
+        .max(issuance.default_jwt_svid_ttl)
+        .max(issuance.default_wit_svid_ttl);
+    tasks.spawn(chancery_lock_services::forget_former_entries(
+        cluster.state.clone(),
+        default_ttl,
+    ));
     let ledger = parts.issuance.ledger.clone();
     tasks.spawn(ledger.run(cluster.members.clone()));
     tasks.spawn(parts.swarms.clone().run());

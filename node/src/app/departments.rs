@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_admin_services::estate_bundles;
+use chancery_api::chancery::department::v1::ServerVerdict;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::departments::SIGN_IN_PROVIDER_FAILING;
 use chancery_department::follow::Follower;
@@ -26,6 +27,7 @@ const ENDED_AT_ONCE: usize = 1_000;
 pub(super) fn spawn_department_tasks(
     parts: &Parts,
     parent: Option<Arc<Parent>>,
+    verdicts: tokio::sync::watch::Sender<Vec<ServerVerdict>>,
     tasks: &mut JoinSet<()>,
 ) {
     let state = &parts.cluster.state;
@@ -35,6 +37,7 @@ pub(super) fn spawn_department_tasks(
     ));
     let Some(parent) = parent else { return };
     let follower = Follower {
+        verdicts,
         state: state.clone(),
         trust_domain: parts.config.trust_domain.clone(),
         parent,
@@ -108,10 +111,14 @@ async fn end_sign_ins_without_provider(
         .map(|sign_in| sign_in.row_key())
         .collect();
     for row_keys in row_keys.chunks(ENDED_AT_ONCE).map(<[_]>::to_vec) {
+        let may_be_stolen = state.local().cluster().is_upgraded();
         state
             .write(
                 &Actor::automatic(),
-                Command::EndSignIns(EndSignIns { row_keys }),
+                Command::EndSignIns(EndSignIns {
+                    may_be_stolen,
+                    row_keys,
+                }),
             )
             .await?;
     }

@@ -4,18 +4,23 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use chancery_cluster::formation::VERSION;
+use chancery_cluster::state_handle::StateHandle;
 use chancery_issuance::authority::UpstreamTasks;
-use chancery_issuance::upstream::parent::{LocalCluster, Parent};
+use chancery_issuance::upstream::parent::{Applicant, LocalCluster, Parent};
 use chancery_issuance::upstream::plugin::PluginUpstream;
 use chancery_issuance::upstream::vault::Vault;
 use chancery_issuance::upstream::{ExistingCa, Settings, Upstream};
 use chancery_plugin::Kind;
-use chancery_raft_store::model::AuthorityKind;
+use chancery_raft_store::Command;
+use chancery_raft_store::command::SetParentToken;
+use chancery_raft_store::model::{AuthorityKind, Member, MemberRole};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use super::parts::Parts;
 
 /// Folder below the data directory with this node's identity towards the parent.
-const FOLDER: &str = "upstream";
+pub(crate) const FOLDER: &str = "upstream";
 
 /// Prepares requests to the upstream CA, which run in the background. `None` if none is configured.
 ///
@@ -62,7 +67,10 @@ pub(super) fn upstream_tasks(
 ///
 /// # Errors
 /// The settings cannot work on this node, whatever the parent answers.
-pub(super) fn parent(parts: &Parts) -> anyhow::Result<Option<Arc<Parent>>> {
+pub(super) fn parent(
+    parts: &Parts,
+    tasks: &mut JoinSet<()>,
+) -> anyhow::Result<Option<Arc<Parent>>> {
     let config = &parts.config;
     let (settings, trust_domain) = match (&config.isolated_parent, &config.upstream) {
         (Some(parent), _) => (parent.settings.clone(), parent.trust_domain.clone()),
@@ -70,6 +78,8 @@ pub(super) fn parent(parts: &Parts) -> anyhow::Result<Option<Arc<Parent>>> {
         _ => return Ok(None),
     };
     let state = parts.cluster.state.clone();
+    let application = watch::Sender::new(String::new());
+    tasks.spawn(record_application(state.clone(), application.subscribe()));
     let foreign = config
         .isolated_parent
         .as_ref()
@@ -96,7 +106,34 @@ pub(super) fn parent(parts: &Parts) -> anyhow::Result<Option<Arc<Parent>>> {
             }
         };
         let me = state.consensus().me();
+        // After a theft, a person confirms the members first.
+        let is_in_doubt = |member: &Member| {
+            directory.rotations().owed.is_some()
+                || directory
+                    .unconfirmed_members()
+                    .any(|other| other.node_id == member.node_id)
+        };
+        let applicants = directory
+            .members()
+            .filter(|member| {
+                !member.parent_token.is_empty()
+                    && member.wanted() != MemberRole::Leaving
+                    && !is_in_doubt(member)
+            })
+            .map(|member| Applicant {
+                node_id: member.node_id,
+                hidden_token: member.parent_token.clone(),
+                joined_through: member.joined_through,
+            });
         LocalCluster {
+            applicants: applicants.collect(),
+            application: (cluster.is_upgraded() && directory.members().nth(1).is_some())
+                .then(|| application.clone()),
+            past_cluster_ids: cluster
+                .past_epochs
+                .iter()
+                .map(|past| past.cluster_id.clone())
+                .collect(),
             parent_roots,
             parent_servers: cluster.parent_servers.clone(),
             is_restored_here: cluster
@@ -123,4 +160,30 @@ pub(super) fn parent(parts: &Parts) -> anyhow::Result<Option<Arc<Parent>>> {
         Arc::new(recall),
     );
     Ok(Some(Arc::new(parent.context("[upstream.parent]")?)))
+}
+
+/// Keeps this member's record in step with the token for which it asks the others to vouch.
+async fn record_application(state: StateHandle, mut wanted: watch::Receiver<String>) {
+    let node_id = state.consensus().me();
+    loop {
+        let hidden_token = wanted.borrow_and_update().clone();
+        if state
+            .local()
+            .member(node_id)
+            .is_some_and(|own| own.parent_token != hidden_token)
+            && let Err(error) = state
+                .propose(Command::SetParentToken(SetParentToken {
+                    node_id,
+                    hidden_token,
+                }))
+                .await
+        {
+            tracing::debug!(%error, "cannot ask the members to vouch for this node; this is retried");
+        }
+        if let Ok(Err(_)) =
+            tokio::time::timeout(std::time::Duration::from_secs(2), wanted.changed()).await
+        {
+            return;
+        }
+    }
 }

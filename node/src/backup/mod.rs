@@ -259,6 +259,13 @@ fn install(
     report.save(staged.path())?;
     record.save(staged.path())?;
     server_svids::keep(data_dir, &staged, &begun.past)?;
+    if begun.past.end() == EpochEnd::Recovered {
+        keep_parent_identity(&data_dir.dir, staged.path()).map_err(|error| {
+            BackupError::DataDir(
+                anyhow::Error::new(error).context("cannot copy the identity at the parent"),
+            )
+        })?;
+    }
     Folder::of(&data_dir.dir)
         .pass_key_to(&begun.cluster_id)
         .map_err(BackupError::DataDir)?;
@@ -269,6 +276,20 @@ fn install(
         facts: replay.facts,
         replay: report,
     })
+}
+
+/// The survivor of a department's cluster stays the server that its parent knows.
+fn keep_parent_identity(from: &Path, to: &Path) -> std::io::Result<()> {
+    let [from, to] = [from, to].map(|dir| dir.join(crate::app::upstream_tasks::FOLDER));
+    if !from.exists() {
+        return Ok(());
+    }
+    std::os::unix::fs::DirBuilderExt::mode(&mut std::fs::DirBuilder::new(), 0o700).create(&to)?;
+    for file in std::fs::read_dir(from)? {
+        let file = file?;
+        std::fs::hard_link(file.path(), to.join(file.file_name()))?;
+    }
+    Ok(())
 }
 
 /// Writes to the audit log what the state was restored or recovered from. Called at each start.

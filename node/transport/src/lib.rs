@@ -41,7 +41,6 @@ mod services;
 mod sign_in_tls;
 mod source;
 mod tls;
-mod tls_clock;
 
 pub use accept::{ListenError, TcpPort, note_accept_error};
 pub use admin::{AdminSocket, AdminSocketError};
@@ -57,7 +56,6 @@ pub use peer_tls::{ConnectError, PeerConnection, PeerKey, PeerKeyError, PeerTls,
 pub use services::Services;
 pub use source::Source;
 pub use tls::{RetainedIdentity, ServerIdentity, ServerIdentityError, TlsState};
-pub use tls_clock::TlsClock;
 
 #[cfg(any(test, feature = "testing"))]
 pub use caller::testing as caller_testing;

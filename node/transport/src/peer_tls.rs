@@ -5,6 +5,7 @@
 //! the key: names and dates are ignored, so a cluster that was off for a year can still connect.
 //! This module does not know which keys are members.
 
+use chancery_tls::TlsClock;
 use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -34,7 +35,6 @@ use zeroize::Zeroizing;
 use super::peer_names::PeerNames;
 use super::scheduler::ClientExecutor;
 use super::tls::{ALPN_HTTP2, ServerIdentity, forbid_resumption};
-use crate::TlsClock;
 
 /// Label of the exported value that binds a proof to one connection (RFC 8446 §7.5).
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-chancery-peer-v1";

@@ -4,6 +4,7 @@
 //! Sessions are never resumed, because that would skip the verification of the client's chain.
 //! Client certificates are optional, but the handshake fails if one is invalid.
 
+use chancery_tls::TlsClock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -20,7 +21,6 @@ use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, CipherSuite, DistinguishedName, OtherError, ServerConfig, version};
 use tokio::sync::watch;
 
-use crate::TlsClock;
 use crate::sign_in_tls::{ALPN_NODE_KEY, key_of};
 
 /// The only supported application protocol.

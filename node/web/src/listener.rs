@@ -16,7 +16,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use chancery_base::environment::Clock;
-use chancery_transport::{Descriptors, Rank, Source, TlsClock};
+use chancery_tls::TlsClock;
+use chancery_transport::{Descriptors, Rank, Source};
 use http::header::CONNECTION;
 use http::{HeaderValue, Version};
 use hyper::service::service_fn;

@@ -68,7 +68,13 @@ fn unbind_invited(txn: &mut Txn<'_>, binding: &Binding) -> Ruling {
         .collect();
     match row_keys.is_empty() {
         true => Ok(Err(Refusal::NotFound)),
-        false => end_sign_ins(txn, &EndSignIns { row_keys }),
+        false => end_sign_ins(
+            txn,
+            &EndSignIns {
+                row_keys,
+                may_be_stolen: false,
+            },
+        ),
     }
 }
 

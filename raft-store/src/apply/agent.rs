@@ -3,7 +3,7 @@
 use aws_lc_rs::digest::{SHA256, digest};
 
 use super::confine::Confinement;
-use super::{Ruling, entry, ledger, lock, origin, rotation};
+use super::{Ruling, creator, entry, host, ledger, lock, origin, rotation};
 use crate::command::{
     ActivateAgents, AgentPath, AttestAgent, CreateJoinToken, ImportBan, NoteHolders, Outcome,
     PruneAgents, PruneJoinTokens, Refusal, RenewAgent, SetAgentVersion,
@@ -18,6 +18,7 @@ const DAY: i64 = 86_400;
 /// limits the cost of a command.
 pub(super) const ALIAS_SCAN: usize = 10_000;
 const HIDDEN: &str = "enrolled-";
+const UNUSED: &str = "unused-";
 
 /// SHA-256 of the join token in the path of an agent, if it has one.
 pub fn token_of_agent(path: &str) -> Option<Vec<u8>> {
@@ -30,10 +31,25 @@ pub fn hidden_token(token: &str) -> String {
     format!("{HIDDEN}{}", hex::encode(digest(&SHA256, token.as_bytes())))
 }
 
+/// What stands for any other token in its alias until it is used.
+pub fn unused_token(sha256: &[u8]) -> String {
+    format!("{UNUSED}{}", hex::encode(sha256))
+}
+
+/// As [`token_of_agent`], for the parent of an alias, which may have an [`unused_token`].
+pub fn token_of_parent(path: &str) -> Option<Vec<u8>> {
+    let unused = path
+        .strip_prefix(Agent::JOIN_TOKEN_PATH)?
+        .strip_prefix(UNUSED);
+    unused
+        .and_then(|digest| hex::decode(digest).ok())
+        .or_else(|| token_of_agent(path))
+}
+
 /// Whether a text has the form of a [`hidden_token`], which nobody may present as a token.
 pub fn is_hidden_token(text: &str) -> bool {
     text.strip_prefix(HIDDEN)
-        .is_some_and(|digest| digest.len() == 64)
+        .is_some_and(|digest| digest.len() == 64 && digest.bytes().all(|b| b.is_ascii_hexdigit()))
 }
 
 /// The token and its agent belong to the department of its alias.
@@ -51,7 +67,13 @@ pub(super) fn create_join_token(
     if txn.join_token(&token.sha256)?.is_some() {
         return Ok(Err(Refusal::AlreadyExists));
     }
-    let expires_at = txn.now() + i64::from(command.ttl);
+    if let (Some(claim), Some(alias)) = (&token.name, &command.alias)
+        && let Err(refusal) = txn.name_holders(&alias.spiffe_path, "")?.admit(claim)
+    {
+        return Ok(Err(refusal));
+    }
+    let ttl = creator::limit(txn, command.ttl.into());
+    let expires_at = txn.now() + ttl;
     let mut department = None;
     if let Some(alias) = &command.alias {
         let mut all = txn.departments()?.into_iter();
@@ -63,7 +85,10 @@ pub(super) fn create_join_token(
         expires_at,
         return_within: None,
         origin: token.origin.clone(),
-        running_end_ms: txn.running_end_ms(command.ttl.into())?,
+        running_end_ms: txn.running_end_ms(ttl)?,
+        creator: txn.creator.clone(),
+        name: token.name.clone(),
+        member: None,
     });
     let mut outcome = Outcome {
         expires_at,
@@ -95,21 +120,22 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         return Ok(Err(Refusal::Malformed));
     }
     let (mut department, mut return_within) = (String::new(), None);
-    let mut origin = command.origin.clone();
+    let (mut origin, mut name, mut member) = (command.origin.clone(), None, None);
     if !command.token_sha256.is_empty() {
         let Some(token) = txn.join_token(&command.token_sha256)? else {
             return repeat(txn, command);
         };
         let has_expired = txn.time().has_ended(token.expires_at, token.running_end_ms);
         // An expired token is deleted too, as in SPIRE, unless the date has jumped and may be wrong.
-        if !has_expired || txn.settled().has_passed(token.expires_at) {
-            txn.remove_join_token(&token.sha256);
-        }
         if has_expired {
+            if txn.settled().has_passed(token.expires_at) {
+                txn.remove_join_token(&token.sha256)?;
+            }
             return Ok(Err(Refusal::TokenExpired));
         }
+        txn.use_join_token(&token.sha256);
         (department, return_within) = (token.department, token.return_within);
-        origin = token.origin;
+        (origin, name, member) = (token.origin, token.name, token.member);
     }
     let existing = txn.agent(&command.path)?;
     let is_banned = match &existing {
@@ -123,6 +149,11 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         && origin::is_closed(txn, origin, command, existing.as_ref())?
     {
         return Ok(Err(Refusal::AgentBanned));
+    }
+    if let Some(claim) = &name
+        && let Err(refusal) = host::take_name(txn, claim, command)?
+    {
+        return Ok(Err(refusal));
     }
     let mut selectors = command.selectors.clone();
     selectors.sort();
@@ -145,7 +176,9 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         department,
         return_key: command.return_key.clone(),
         return_within,
-        member: None,
+        member,
+        machine: name.map(|claim| claim.machine).unwrap_or_default(),
+        lasting_key: Vec::new(),
         locked: false,
         token_use: (!command.key_sha256.is_empty()).then(|| TokenUse {
             key_sha256: command.key_sha256.clone(),
@@ -272,7 +305,7 @@ pub(super) fn make_current(txn: &mut Txn<'_>, mut agent: Agent, index: usize) {
     txn.put_agent(&agent);
 }
 
-pub(super) fn ban(txn: &mut Txn<'_>, command: &AgentPath) -> Ruling {
+pub(super) fn ban(txn: &mut Txn<'_>, limits: &Confinement, command: &AgentPath) -> Ruling {
     let Some(mut agent) = txn.agent(&command.path)? else {
         return Ok(Err(Refusal::NotFound));
     };
@@ -282,7 +315,7 @@ pub(super) fn ban(txn: &mut Txn<'_>, command: &AgentPath) -> Ruling {
     agent.serial.clear();
     agent.pending.clear();
     txn.put_agent(&agent);
-    origin::close_for_ban(txn, &agent)?;
+    origin::close_for_ban(txn, limits, &agent)?;
     Ok(Ok(Outcome::default()))
 }
 
@@ -320,7 +353,7 @@ pub(super) fn import_ban(txn: &mut Txn<'_>, command: &ImportBan) -> Ruling {
         }
     };
     txn.put_agent(&agent);
-    origin::close_for_ban(txn, &agent)?;
+    origin::close_for_ban(txn, &Confinement::default(), &agent)?;
     Ok(Ok(Outcome::default()))
 }
 
@@ -371,7 +404,7 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneAgents) -> Ruling {
 
 /// Removes the agent and, if it attested with a join token, its alias entries, which it returns.
 fn remove(txn: &mut Txn<'_>, agent: &Agent) -> Result<Vec<Entry>, StoreError> {
-    txn.remove_agent(agent);
+    txn.remove_agent(agent)?;
     let mut aliases = Vec::new();
     if agent.attestation_type == Agent::JOIN_TOKEN
         && let Some(trust_domain) = txn.cluster()?.map(|c| c.trust_domain.clone())
@@ -401,7 +434,7 @@ pub(super) fn prune_join_tokens(txn: &mut Txn<'_>, command: &PruneJoinTokens) ->
             .join_token(sha256)?
             .is_some_and(|token| token.expires_at < before)
         {
-            txn.remove_join_token(sha256);
+            txn.remove_join_token(sha256)?;
             outcome.removed += 1;
         }
     }

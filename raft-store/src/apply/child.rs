@@ -11,8 +11,8 @@ use super::Ruling;
 use super::bundle::named;
 use crate::command::{NoteChild, Outcome, PruneChildren, Refusal, RetireChild};
 use crate::model::{
-    AuditCheckpoint, AuthorityKind, AuthorityStatus, BundleAuthority, Child, Department,
-    TrustedRoots,
+    AuditCheckpoint, AuthorityKind, AuthorityStatus, BundleAuthority, Child, ChildStanding,
+    Department, TrustedRoots,
 };
 use crate::store::StoreError;
 use crate::view::Txn;
@@ -47,7 +47,23 @@ pub(super) fn note(txn: &mut Txn<'_>, command: &NoteChild) -> Ruling {
         return Ok(Err(Refusal::TooManyChildren));
     }
     let now = txn.now();
+    let mut standing = known
+        .as_ref()
+        .map_or(ChildStanding::Current, Child::standing);
+    if let Some(succession) = &command.succession {
+        let recorded = txn.children_of(&reported.path)?;
+        let others;
+        (standing, others) = succession.decide(reported, &Vec::from_iter(&recorded), now);
+        for (other, standing) in others {
+            set_standing(txn, other, standing)?;
+        }
+    }
+    if standing == ChildStanding::Retired {
+        return Ok(Err(Refusal::ClusterRetired));
+    }
     txn.put_child(&Child {
+        standing: standing.into(),
+        replaceable_until: known.as_ref().map_or(0, |known| known.replaceable_until),
         first_seen: known.map_or(now, |known| known.first_seen),
         last_seen: now,
         tainted_key_ids,
@@ -93,10 +109,15 @@ fn is_downstream(txn: &Txn<'_>, child: &Child) -> Result<bool, StoreError> {
 
 /// Makes room for one more record of the path. A SPIFFE ID only ever displaces its own records.
 fn make_room(txn: &mut Txn<'_>, path: &str) -> Result<bool, StoreError> {
-    let children = txn.children()?;
+    let (children, is_upgraded) = (txn.children()?, txn.is_upgraded()?);
     let same = children.iter().filter(|child| child.path == path);
     if same.clone().count() >= Child::OF_ONE_ID_MAX {
-        if let Some(oldest) = same.min_by_key(|child| child.last_seen) {
+        if let Some(oldest) = same.min_by_key(|child| {
+            (
+                child.is_of_department() && child.is_current() && is_upgraded,
+                child.last_seen,
+            )
+        }) {
             txn.remove_child(oldest)?;
         }
         return Ok(true);
@@ -168,26 +189,114 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneChildren) -> Ruling {
 
 pub(super) fn retire(txn: &mut Txn<'_>, command: &RetireChild) -> Ruling {
     let child = txn.child(&command.path, &command.cluster_id)?;
-    if let Some(child) = &child
-        && is_downstream(txn, child)?
-    {
-        return Ok(Err(Refusal::StillDownstream));
-    }
-    let mut keys = txn.bundle_authorities()?;
-    keys.retain(|key| {
-        let by = (&key.publisher, &key.cluster_id);
-        key.is_published_key() && by == (&command.path, &command.cluster_id)
-    });
-    if child.is_none() && keys.is_empty() {
-        return Ok(Err(Refusal::NotFound));
-    }
-    if let Some(child) = &child {
-        txn.remove_child(child)?;
-    }
+    let keys = keys_of(txn, &command.path, &command.cluster_id)?;
+    let has_entry = match &child {
+        Some(child) if txn.is_upgraded()? => txn
+            .entries_named(&child.path)?
+            .iter()
+            .any(|entry| entry.downstream),
+        Some(child) => is_downstream(txn, child)?,
+        None => false,
+    };
+    let pruned = match &child {
+        None if keys.is_empty() => return Ok(Err(Refusal::NotFound)),
+        Some(child) if has_entry && txn.is_upgraded()? && !child.cluster_id.is_empty() => {
+            set_standing(txn, child, ChildStanding::Retired)?
+        }
+        Some(_) if has_entry => return Ok(Err(Refusal::StillDownstream)),
+        Some(child) => {
+            txn.remove_child(child)?;
+            remove_keys(txn, keys)?
+        }
+        None => remove_keys(txn, keys)?,
+    };
     Ok(Ok(Outcome {
-        pruned: remove_keys(txn, keys)?,
+        pruned,
         ..Outcome::default()
     }))
+}
+
+fn keys_of(
+    txn: &Txn<'_>,
+    path: &str,
+    cluster_id: &str,
+) -> Result<Vec<BundleAuthority>, StoreError> {
+    let mut keys = txn.bundle_authorities()?;
+    keys.retain(|key| {
+        key.is_published_key() && key.publisher == path && key.cluster_id == cluster_id
+    });
+    Ok(keys)
+}
+
+/// A retired cluster loses its enrolled servers, and its keys, which this returns.
+fn set_standing(
+    txn: &mut Txn<'_>,
+    child: &Child,
+    standing: ChildStanding,
+) -> Result<Vec<BundleAuthority>, StoreError> {
+    // Its health is of no interest any more.
+    txn.remove_child(child)?;
+    txn.put_child(&Child {
+        standing: standing.into(),
+        ..child.clone()
+    });
+    if standing != ChildStanding::Retired {
+        return Ok(Vec::new());
+    }
+    if let Some(mut department) = txn.department(
+        child
+            .path
+            .strip_prefix(Department::SERVERS)
+            .unwrap_or_default(),
+    )? {
+        for id in std::mem::take(&mut department.enrolled) {
+            let agent = txn
+                .entry(&id)?
+                .map(|entry| txn.agent(&entry.parent_path))
+                .transpose()?;
+            match agent.flatten().and_then(|agent| agent.member) {
+                Some(member) if member.cluster_id == child.cluster_id => {
+                    super::department::remove_enrolled(txn, &department, &id)?;
+                }
+                _ => department.enrolled.push(id),
+            }
+        }
+        txn.put_department(&department);
+    }
+    remove_keys(txn, keys_of(txn, &child.path, &child.cluster_id)?)
+}
+
+/// Whether a cluster may get CA certificates and publish keys. The first one of a department does that before its
+/// first report.
+pub(super) fn counts(txn: &Txn<'_>, path: &str, cluster_id: &str) -> Result<bool, StoreError> {
+    if cluster_id.is_empty() || !txn.is_upgraded()? {
+        return Ok(true);
+    }
+    Ok(match txn.child(path, cluster_id)? {
+        Some(child) if child.is_of_department() => child.is_current(),
+        Some(child) => child.standing() != ChildStanding::Retired,
+        None => !txn
+            .children_of(path)?
+            .iter()
+            .any(|other| other.is_of_department() && other.is_current()),
+    })
+}
+
+/// Sets [`Child::replaceable_until`] of a department's clusters.
+pub(super) fn allow_replacement(
+    txn: &mut Txn<'_>,
+    department: &Department,
+    until: i64,
+) -> Result<(), StoreError> {
+    for child in txn.children_of(&department.server_path())? {
+        if child.replaceable_until != until {
+            txn.put_child(&Child {
+                replaceable_until: until,
+                ..child
+            });
+        }
+    }
+    Ok(())
 }
 
 /// Removes the keys that the servers of a department have published.

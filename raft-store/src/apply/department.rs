@@ -4,7 +4,7 @@ use chancery_identity::swarm::is_within;
 
 use super::agent::{self, token_of_agent};
 use super::confine::{Confinement, Stop};
-use super::{Ruling, child, entry, federation};
+use super::{Ruling, child, creator, entry, federation};
 use crate::command::{
     AgentPath, Breach, DepartmentName, EnrolDepartment, Outcome, Refusal, Rule, UpdateDepartment,
 };
@@ -115,6 +115,19 @@ pub(super) fn delete(txn: &mut Txn<'_>, command: &DepartmentName) -> Ruling {
         change_estate(txn, |estate| estate.isolated.retain(|other| other != name))?;
     }
     child::remove_keys_of(txn, &department)?;
+    if txn.is_upgraded()? {
+        // A later department of this name has another cluster.
+        for cluster in txn.children_of(&department.server_path())? {
+            txn.remove_child(&cluster)?;
+        }
+        for group in txn
+            .host_groups(&department.prefix)?
+            .iter()
+            .filter(|group| department.contains(&group.path))
+        {
+            txn.set_host_group(&group.path, false);
+        }
+    }
     txn.remove_department(&department.name)?;
     Ok(Ok(Outcome::default()))
 }
@@ -135,7 +148,15 @@ pub(super) fn enrol(txn: &mut Txn<'_>, command: &EnrolDepartment) -> Ruling {
     if department.enrolled.len() + command.entries.len() > Department::ENROLLED_MAX {
         return Ok(Err(Refusal::TooManyEnrolled));
     }
-    let expires_at = txn.now() + i64::from(command.ttl);
+    let ttl = creator::limit(txn, command.ttl.into());
+    let expires_at = txn.now() + ttl;
+    if txn.is_upgraded()? {
+        child::allow_replacement(
+            txn,
+            &department,
+            if command.replaces { expires_at } else { 0 },
+        )?;
+    }
     for draft in &command.entries {
         let is_server = draft.downstream && draft.spiffe_path == department.server_path();
         let Some(sha256) = token_of_agent(&draft.parent_path).filter(|_| is_server) else {
@@ -144,10 +165,11 @@ pub(super) fn enrol(txn: &mut Txn<'_>, command: &EnrolDepartment) -> Ruling {
         txn.put_join_token(&JoinToken {
             sha256,
             expires_at,
-            department: String::new(),
             return_within: command.return_within,
             origin: super::origin::of_enrolment(command),
-            running_end_ms: txn.running_end_ms(command.ttl.into())?,
+            running_end_ms: txn.running_end_ms(ttl)?,
+            creator: txn.creator.clone(),
+            ..JoinToken::default()
         });
         match entry::create_one(txn, &mut Confinement::default(), draft)?.refusal() {
             Refusal::None => department.enrolled.push(draft.id.to_string()),
@@ -162,7 +184,7 @@ pub(super) fn enrol(txn: &mut Txn<'_>, command: &EnrolDepartment) -> Ruling {
 }
 
 /// Checks that the downstream server with this path may get a key in this trust domain.
-pub(super) fn check_server(txn: &Txn<'_>, path: &str) -> Result<(), Stop> {
+pub(super) fn check_server(txn: &Txn<'_>, path: &str, cluster_id: &str) -> Result<(), Stop> {
     if path.is_empty() {
         return Ok(());
     }
@@ -173,19 +195,26 @@ pub(super) fn check_server(txn: &Txn<'_>, path: &str) -> Result<(), Stop> {
         Some(department) if department.suspended => breach(Rule::Suspended, department),
         // The department was deleted, and may have been isolated.
         None if path.starts_with(Department::SERVERS) => Err(Stop::NotFound),
+        _ if !child::counts(txn, path, cluster_id)? => {
+            Err(Breach::new(Rule::OtherCluster, "", cluster_id, "").into())
+        }
         _ => Ok(()),
     }
 }
 
 /// Removes the entry of an enrolled node, with its agent or its unused join token.
-fn remove_enrolled(txn: &mut Txn<'_>, department: &Department, id: &str) -> Result<(), StoreError> {
+pub(super) fn remove_enrolled(
+    txn: &mut Txn<'_>,
+    department: &Department,
+    id: &str,
+) -> Result<(), StoreError> {
     let entry = txn.entry(id)?;
     let Some(entry) = entry.filter(|entry| entry.spiffe_path == department.server_path()) else {
         return Ok(());
     };
     txn.remove_entry(&entry);
     if let Some(sha256) = token_of_agent(&entry.parent_path) {
-        txn.remove_join_token(&sha256);
+        txn.remove_join_token(&sha256)?;
         let path = entry.parent_path.to_string();
         // There is no agent if the token was not used.
         let _ = agent::delete(txn, &AgentPath { path })?;

@@ -1,15 +1,13 @@
 //! Invitations. What a joiner gets is created with the rights that the inviter has at that moment.
 
-use std::collections::btree_map::{BTreeMap, Entry};
-
 use super::agent::token_of_agent;
 use super::confine::{Confinement, Stop};
-use super::{Ruling, execute, origin};
+use super::{Ruling, creator, execute, origin};
 use crate::command::{
     Breach, Command, CreateInvitation, CreateJoinToken, Outcome, RedeemInvitation, Redemption,
     Refusal, RevokeInvitation, Rule,
 };
-use crate::model::{Invitation, Invited, Lock};
+use crate::model::{Invitation, Invited, Naming};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -29,19 +27,36 @@ pub(super) fn create(txn: &mut Txn<'_>, command: &CreateInvitation) -> Ruling {
             .map(|d| d.name)
             .unwrap_or_default();
     }
-    new.expires_at = txn.now().saturating_add(command.ttl);
-    if let Some(inviter) = &new.principal
+    new.expires_at = txn.now().saturating_add(creator::limit(txn, command.ttl));
+    if let Some(creator) = &txn.creator {
+        (new.principal, new.created_on) = (creator.principal.clone(), creator.node_id);
+    } else if let Some(inviter) = &new.principal
         && let Some(sign_in) = txn.sign_in(&inviter.sign_in)?
     {
         new.expires_at = new.expires_at.min(sign_in.expires_at);
+    }
+    if new.kind() == Invited::Host
+        && new.naming() != Naming::Shared
+        && let Err(refusal) = txn
+            .name_holders(&new.name, "")?
+            .check_invitation(new.naming())
+    {
+        return Ok(Err(refusal));
     }
     new.running_end_ms = txn.running_end_ms(new.expires_at.saturating_sub(txn.now()))?;
     new.invited_on = txn.admin_socket_of;
     let (mut beside, mut of_departments) = (0, 0);
     for other in txn.invitations()? {
         if txn.settled().has_passed(other.expires_at) {
-            txn.remove_invitation(&other);
+            txn.remove_invitation(&other)?;
         } else if other.expires_at >= txn.now() {
+            // Its group has no record until the first host has joined.
+            if other.naming() == Naming::Group
+                && new.naming() == Naming::Single
+                && other.name == new.name
+            {
+                new.set_naming(Naming::Group);
+            }
             beside += usize::from(other.department == new.department);
             of_departments += usize::from(!other.department.is_empty());
         }
@@ -81,7 +96,8 @@ pub(super) fn redeem(txn: &mut Txn<'_>, command: &RedeemInvitation) -> Ruling {
         let breach = Breach::new(Rule::Locked, "", &invitation.name, "");
         return Stop::Breach(breach).outcome().map(Ok);
     }
-    record_origin(&mut granted, &invitation);
+    txn.creator = txn.is_upgraded()?.then(|| Box::new(invitation.creator()));
+    complete(txn, &mut granted, &invitation);
     let limits = &mut Confinement::of(txn, invitation.principal.as_ref())?;
     let verdict = match invitation.kind() {
         Invited::Admin => limits.check_inviter(&invitation),
@@ -107,9 +123,18 @@ pub(super) fn redeem(txn: &mut Txn<'_>, command: &RedeemInvitation) -> Ruling {
 
 pub(super) fn revoke(txn: &mut Txn<'_>, RevokeInvitation { sha256 }: &RevokeInvitation) -> Ruling {
     if let Some(invitation) = txn.invitation(sha256)? {
-        withdraw(txn, &invitation);
-    } else if txn.join_token(sha256)?.is_some() {
-        txn.remove_join_token(sha256);
+        withdraw(txn, &invitation)?;
+    } else if let Some(token) = txn.join_token(sha256)? {
+        txn.remove_join_token(sha256)?;
+        if token.enrolled_department().is_some() && txn.is_upgraded()? {
+            for other in txn
+                .join_tokens()?
+                .iter()
+                .filter(|other| other.origin == token.origin)
+            {
+                txn.remove_join_token(&other.sha256)?;
+            }
+        }
     } else if txn.node_token(sha256)?.is_some() {
         txn.remove_node_token(sha256);
     } else {
@@ -118,55 +143,43 @@ pub(super) fn revoke(txn: &mut Txn<'_>, RevokeInvitation { sha256 }: &RevokeInvi
     Ok(Ok(Outcome::default()))
 }
 
-/// Revokes all invitations of an inviter whose key may be stolen, and those for a locked person.
-pub(super) fn revoke_for_lock(txn: &mut Txn<'_>, lock: &Lock) -> Result<(), StoreError> {
-    for invitation in txn.invitations()? {
-        if invitation.is_ended_by(lock) {
-            withdraw(txn, &invitation);
-        }
-    }
-    Ok(())
-}
-
-/// Removes the invitations whose inviter has lost the role, so that they do not return with it.
-pub(super) fn remove_unauthorized(txn: &mut Txn<'_>) -> Result<(), StoreError> {
-    let mut inviters = BTreeMap::new();
-    for invitation in txn.invitations()? {
-        let Some(inviter) = &invitation.principal else {
-            continue;
-        };
-        let limits = match inviters.entry((inviter.sign_in.clone(), inviter.spiffe_id.clone())) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(Confinement::of(txn, Some(inviter))?),
-        };
-        if let Err(Stop::Breach(_)) = limits.check_inviter(&invitation) {
-            txn.remove_invitation(&invitation);
-        }
-    }
-    Ok(())
-}
-
-/// An enrolment is an origin of its own, and the servers of this cluster cannot be locked.
-fn record_origin(granted: &mut Command, invitation: &Invitation) {
+/// Adds what the invitation decides. An enrolment is an origin of its own.
+fn complete(txn: &Txn<'_>, granted: &mut Command, invitation: &Invitation) {
     let origin = Some(Box::new(invitation.origin()));
     match granted {
         Command::CreateJoinToken(CreateJoinToken {
             token: Some(token), ..
-        }) => token.origin = origin,
+        }) => {
+            token.origin = origin;
+            if let Some(claim) = &mut token.name {
+                claim.set_naming(invitation.naming_of_host());
+            }
+        }
+        Command::EnrolDepartment(c) => c.replaces = invitation.naming() == Naming::Replacement,
         Command::CreateSignIn(c) => {
+            c.ttl = creator::limit(txn, c.ttl);
             c.sign_in.origin = origin;
             c.sign_in.inviter.clone_from(&invitation.inviter);
+            let inviter = txn
+                .creator
+                .as_ref()
+                .and_then(|creator| creator.principal.clone());
+            // One from an older version names only a sign-in, which the guest may outlast.
+            c.sign_in.inviter_principal = inviter
+                .filter(|p| p.person.is_some() || p.sign_in.is_empty())
+                .map(Box::new);
         }
         _ => {}
     }
 }
 
 /// An enrolment outlasts its invitation, unless that is revoked.
-fn withdraw(txn: &mut Txn<'_>, invitation: &Invitation) {
-    txn.remove_invitation(invitation);
-    for sha256 in &invitation.enrolled {
-        txn.remove_join_token(sha256);
-    }
+pub(super) fn withdraw(txn: &mut Txn<'_>, invitation: &Invitation) -> Result<(), StoreError> {
+    txn.remove_invitation(invitation)?;
+    invitation
+        .enrolled
+        .iter()
+        .try_for_each(|sha256| txn.remove_join_token(sha256))
 }
 
 /// Whether the member or department exists that it names.

@@ -1,7 +1,7 @@
 //! Locks and rekeys, and what they do to agents, entries and sign-ins.
 
 use super::confine::{Confinement, Verdict, own_path};
-use super::{Ruling, invitation, origin};
+use super::{Ruling, creator, host, origin};
 use crate::command::{ChangeLocks, LiftLocks, LockChange, Outcome, Refusal, SetLocks};
 use crate::directory::SERVER_PATH;
 use crate::model::{Agent, ClosedOrigin, Entry, Lock, LockKind, LockOwner, SignIn};
@@ -25,9 +25,13 @@ pub(super) fn set(txn: &mut Txn<'_>, limits: &Confinement, command: &SetLocks) -
         Ok(locks) => locks,
         Err(stop) => return stop.outcome().map(Ok),
     };
-    let (mut outcome, mut added) = (Outcome::default(), Vec::new());
+    let (mut outcome, mut added, mut stricter) = (Outcome::default(), Vec::new(), Vec::new());
     for mut lock in locks {
-        match txn.same_lock(&lock)? {
+        let earlier = txn.same_lock(&lock)?;
+        if refuses_more(&lock, earlier.as_ref()) {
+            stricter.push(lock.clone());
+        }
+        match earlier {
             Some(earlier) if is_rekey(&lock) => {
                 lock.until = lock.until.max(earlier.until);
                 lock.renew_before = lock.renew_before.max(earlier.renew_before);
@@ -39,9 +43,14 @@ pub(super) fn set(txn: &mut Txn<'_>, limits: &Confinement, command: &SetLocks) -
             None => added.push(lock.clone()),
         }
         outcome.removed += put(txn, &lock)?;
+        host::end_invitations(txn, &lock)?;
     }
+    creator::end_for_locks(txn, &stricter)?;
     let all = txn.locks()?;
-    Ok(match added.iter().all(|lock| fits(lock, &all)) {
+    // All locks of one owner and department have the same limits.
+    added.sort_by(|a, b| (a.owner, &a.department).cmp(&(b.owner, &b.department)));
+    added.dedup_by(|a, b| (a.owner, &a.department) == (b.owner, &b.department));
+    Ok(match added.iter().all(|lock| lock.room_among(&all) >= 0) {
         true => Ok(outcome),
         false => Err(Refusal::TooManyLocks),
     })
@@ -62,6 +71,7 @@ pub(super) fn lift(txn: &mut Txn<'_>, limits: &Confinement, command: &LiftLocks)
 }
 
 pub(super) fn change(txn: &mut Txn<'_>, command: &ChangeLocks) -> Ruling {
+    let mut stricter = Vec::new();
     for LockChange { before, after } in &command.changes {
         let Some(lock) = after.as_ref().or(before.as_ref()) else {
             continue;
@@ -71,10 +81,12 @@ pub(super) fn change(txn: &mut Txn<'_>, command: &ChangeLocks) -> Ruling {
         }
         if after.is_some() {
             put(txn, lock)?;
+            stricter.extend(refuses_more(lock, before.as_ref()).then(|| lock.clone()));
         } else if lock.owner() == LockOwner::Parent || lock.has_ended(txn.time()) {
             remove(txn, lock)?;
         }
     }
+    creator::end_for_locks(txn, &stricter)?;
     Ok(Ok(Outcome::default()))
 }
 
@@ -150,20 +162,9 @@ pub(super) fn department(txn: &Txn<'_>, lock: &Lock) -> Result<String, StoreErro
     Ok(found.map(|d| d.name.clone()).unwrap_or_default())
 }
 
-/// Whether `all` locks are within the limits that apply to the `new` one among them.
-fn fits(new: &Lock, all: &[Lock]) -> bool {
-    let weight = |counts: &dyn Fn(&Lock) -> bool| -> usize {
-        all.iter()
-            .filter(|lock| counts(lock))
-            .map(Lock::weight)
-            .sum()
-    };
-    let of_departments = |lock: &Lock| lock.owner() == LockOwner::Department;
-    let of_same = |lock: &Lock| of_departments(lock) && lock.department == new.department;
-    weight(&|lock| lock.owner() != LockOwner::Parent) <= Lock::COUNT_MAX
-        && (!of_departments(new)
-            || weight(&of_departments) <= Lock::OF_DEPARTMENTS_MAX
-                && weight(&of_same) <= Lock::OF_DEPARTMENT_MAX)
+fn refuses_more(lock: &Lock, before: Option<&Lock>) -> bool {
+    lock.kind() != LockKind::Rekey
+        || lock.refuse_before > before.map_or(0, |before| before.refuse_before)
 }
 
 /// Returns the number of sign-ins that it has ended.
@@ -173,10 +174,6 @@ pub(super) fn put(txn: &mut Txn<'_>, lock: &Lock) -> Result<u64, StoreError> {
         txn.remove_lock(&before);
     }
     txn.put_lock(lock);
-    let refuses_more = lock.kind() != LockKind::Rekey || lock.refuse_before > before.refuse_before;
-    if refuses_more {
-        invitation::revoke_for_lock(txn, lock)?;
-    }
     let has_new_cutoff =
         lock.renew_before > before.renew_before || lock.postponed_cutoff > before.postponed_cutoff;
     match lock.kind() {
@@ -197,7 +194,27 @@ pub(super) fn remove(txn: &mut Txn<'_>, lock: &Lock) -> Result<(), StoreError> {
     if lock.kind() == LockKind::Host && txn.locks_of(LockKind::Host, &lock.target)?.is_empty() {
         mark_agent(txn, lock, false)?;
     }
+    if lock.credentials_until > txn.now() {
+        leave_rekey(txn, lock)?;
+    }
     Ok(())
+}
+
+/// Nothing was issued for the ID while it was locked, so all its credentials are from before the lock.
+fn leave_rekey(txn: &mut Txn<'_>, lock: &Lock) -> Result<(), StoreError> {
+    let mut rekey = Lock {
+        kind: LockKind::Rekey.into(),
+        created_at: txn.now(),
+        origin_ms: txn.time().origin_ms(),
+        until: 0,
+        credentials_until: 0,
+        ..lock.clone()
+    };
+    rekey = txn.same_lock(&rekey)?.unwrap_or(rekey);
+    rekey.renew_before = rekey.renew_before.max(txn.now() + 1);
+    rekey.refuse_before = rekey.renew_before;
+    rekey.until = rekey.until.max(lock.credentials_until);
+    put(txn, &rekey).map(drop)
 }
 
 pub(super) fn agent(txn: &Txn<'_>, lock: &Lock) -> Result<Option<Agent>, StoreError> {

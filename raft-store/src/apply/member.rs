@@ -109,7 +109,10 @@ pub(super) fn admit(txn: &mut Txn<'_>, command: &AdmitMember) -> Ruling {
         replaces,
         arrived_ms: (cluster.is_upgraded() && !founding && !members.is_empty())
             .then(|| txn.time().running().0),
-        invited_on: token.map_or(0, |t| t.invited_on),
+        invited_on: token.as_ref().map_or(0, |t| t.invited_on),
+        joined_through: token
+            .and_then(|t| t.creator)
+            .map_or(0, |creator| creator.node_id),
         ..Member::default()
     });
     Ok(Ok(Outcome {
@@ -193,10 +196,12 @@ pub(super) fn create_token(txn: &mut Txn<'_>, command: &CreateNodeToken) -> Ruli
         return Ok(Err(Refusal::AlreadyExists));
     }
     txn.forget_expired_node_tokens(TOKEN_SCAN)?;
-    let expires_at = txn.now().saturating_add(command.ttl);
+    let ttl = super::creator::limit(txn, command.ttl);
+    let expires_at = txn.now().saturating_add(ttl);
     txn.put_node_token(&NodeToken {
         expires_at,
-        running_end_ms: txn.running_end_ms(command.ttl)?,
+        running_end_ms: txn.running_end_ms(ttl)?,
+        creator: txn.creator.clone(),
         invited_on: txn.admin_socket_of,
         ..token.clone()
     });

@@ -13,11 +13,13 @@ mod bundle;
 mod child;
 pub mod clock;
 mod confine;
+mod creator;
 mod department;
 mod downstream;
 mod entry;
 mod estate;
 mod federation;
+mod host;
 mod invitation;
 mod issuance;
 mod ledger;
@@ -31,13 +33,17 @@ mod rotation;
 mod scope;
 mod set;
 mod signing_request;
+mod stolen;
 mod swarm;
 mod upstream;
+mod vouch;
 mod withdrawal;
 
 use prost::Message;
 
-pub use self::agent::{hidden_token, is_hidden_token, token_of_agent};
+pub use self::agent::{
+    hidden_token, is_hidden_token, token_of_agent, token_of_parent, unused_token,
+};
 pub(crate) use self::authority::retire_of_removed;
 use self::confine::Confinement;
 pub use self::withdrawal::{Withdrawal, WithdrawalResult};
@@ -154,6 +160,7 @@ pub fn apply(
             // The leader accepts a request ID only from the member that it names.
             txn.admin_socket_of = proposal.request.map_or(0, |request| request.node);
         }
+        txn.creator = creator::of(&txn, proposal)?;
         run(
             &mut txn,
             actor.and_then(|actor| actor.principal.as_deref()),
@@ -229,18 +236,10 @@ fn run(txn: &mut Txn<'_>, principal: Option<&Principal>, command: &Command) -> R
         return stop.outcome().map(Ok);
     }
     let ruling = execute(txn, limits, command)?;
+    creator::end_unauthorized(txn, principal, command)?;
     txn.update_sets()?;
+    host::remember_entries(txn)?;
     rotation::stamp_changes(txn)?;
-    if matches!(
-        command,
-        Command::Unbind(_)
-            | Command::EndSignIns(_)
-            | Command::ApplySet(_)
-            | Command::SetLocks(_)
-            | Command::ChangeLocks(_)
-    ) {
-        invitation::remove_unauthorized(txn)?;
-    }
     Ok(ruling)
 }
 
@@ -261,7 +260,7 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::AttestNewAgent(c) => agent::attest_new(txn, c),
         Command::RenewAgent(c) => agent::renew(txn, c),
         Command::ActivateAgents(c) => agent::activate(txn, c),
-        Command::BanAgent(c) => agent::ban(txn, c),
+        Command::BanAgent(c) => agent::ban(txn, limits, c),
         Command::DeleteAgent(c) => agent::delete(txn, c),
         Command::PruneAgents(c) => agent::prune(txn, c),
         Command::PruneJoinTokens(c) => agent::prune_join_tokens(txn, c),
@@ -342,6 +341,13 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::RedeemInvitation(c) => invitation::redeem(txn, c),
         Command::RevokeInvitation(c) => invitation::revoke(txn, c),
         Command::InheritAuthority(c) => authority::inherit(txn, c),
+        Command::SetHostGroup(c) => host::set_group(txn, c),
+        Command::PruneFormerEntries(c) => host::prune_former_entries(txn, c),
+        Command::RegisterLastingKey(c) => returns::register_key(txn, c),
+        Command::SetParentToken(c) => vouch::set_parent_token(txn, c),
+        Command::Vouch(c) => vouch::vouch(txn, c),
+        Command::RemoveStolenMember(c) => stolen::remove_member(txn, c),
+        Command::ReportStolenServer(c) => stolen::report_server(txn, c),
         Command::SetLocks(c) => lock::set(txn, limits, c),
         Command::LiftLocks(c) => lock::lift(txn, limits, c),
         Command::ChangeLocks(c) => lock::change(txn, c),

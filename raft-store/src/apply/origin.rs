@@ -62,13 +62,29 @@ pub(super) fn closed_by(
     let open_enrolment = unused_enrolment_tokens(txn, &entries)?
         .into_iter()
         .find_map(|token| token.origin.map(|origin| *origin));
-    Ok(agent.closed_by_lock(owner, &cluster.trust_domain, &entries, open_enrolment))
+    Ok(agent.closed_by_lock(
+        owner,
+        &cluster.trust_domain,
+        &entries,
+        open_enrolment,
+        cluster.is_upgraded(),
+    ))
 }
 
-/// Closes the key of a banned agent. A department's server would use a spare token of its enrolment by itself,
+/// Closes the origin of a banned agent. A department's server would use a spare token of its enrolment by itself,
 /// also after an eviction, so those are deleted.
-pub(super) fn close_for_ban(txn: &mut Txn<'_>, agent: &Agent) -> Result<(), StoreError> {
-    if let Some(closed) = ClosedOrigin::of_ban(agent) {
+pub(super) fn close_for_ban(
+    txn: &mut Txn<'_>,
+    limits: &Confinement,
+    agent: &Agent,
+) -> Result<(), StoreError> {
+    // The platform may have assigned a host of its own invitation to the caller's department.
+    let is_within_rights = |closed: &ClosedOrigin| {
+        closed.origin.kind() != OriginKind::Invitation
+            || !agent.department.is_empty()
+            || limits.responds_everywhere()
+    };
+    if let Some(closed) = ClosedOrigin::of_ban(agent, txn.is_upgraded()?).filter(is_within_rights) {
         let department = agent.owner(txn.departments()?.iter()).to_owned();
         txn.close_origin(&ClosedOrigin {
             department,
@@ -77,7 +93,7 @@ pub(super) fn close_for_ban(txn: &mut Txn<'_>, agent: &Agent) -> Result<(), Stor
     }
     let entries = txn.entries_of_parent(&agent.path, ALIAS_SCAN)?;
     for token in unused_enrolment_tokens(txn, &entries)? {
-        txn.remove_join_token(&token.sha256);
+        txn.remove_join_token(&token.sha256)?;
     }
     Ok(())
 }
@@ -95,11 +111,16 @@ pub(super) fn check_lock_stays(txn: &Txn<'_>, limits: &Confinement, command: &Co
         Ok(())
     };
     let check_name = |name: &str| -> Verdict {
-        txn.closures_of(&Origin::new(OriginKind::HostName, name))?
+        let closures = match txn.is_upgraded()? {
+            true => txn.name_holders(name, "")?.locks().cloned().collect(),
+            false => txn.closures_of(&Origin::new(OriginKind::HostName, name))?,
+        };
+        closures
             .iter()
             .try_for_each(|closed| check_host(&closed.agent_path, name))
     };
     match command {
+        Command::SetHostGroup(c) if c.is_group => check_name(&c.path),
         Command::DeleteAgent(c) => check_host(&c.path, &c.path),
         Command::CreateJoinToken(c) => c
             .alias

@@ -2,7 +2,11 @@
 
 use super::Ruling;
 use super::agent::{make_current, renew, token_of_agent};
-use crate::command::{NoteDownstreamMember, Outcome, Refusal, ReturnAgent, SetReturnWindow};
+use crate::command::{
+    NoteDownstreamMember, Outcome, Refusal, RegisterLastingKey, ReturnAgent, SetReturnWindow,
+};
+use crate::model::{ChildStanding, DownstreamMember};
+use crate::store::StoreError;
 use crate::view::Txn;
 
 /// The new SVID is pending, so the last key works again if the response is lost.
@@ -28,6 +32,29 @@ pub(super) fn return_agent(txn: &mut Txn<'_>, command: &ReturnAgent) -> Ruling {
         make_current(txn, agent, index);
     }
     renew(txn, &command.renewal)
+}
+
+/// Only once, and not by an SVID that a restored state merely cannot rule out.
+pub(super) fn register_key(txn: &mut Txn<'_>, command: &RegisterLastingKey) -> Ruling {
+    let Some(mut agent) = txn
+        .agent(&command.path)?
+        .filter(|agent| agent.may_use(&command.caller_serial))
+    else {
+        return Ok(Err(Refusal::NotFound));
+    };
+    if command.key_sha256.len() != 32 || command.caller_serial.is_empty() {
+        return Ok(Err(Refusal::Malformed));
+    }
+    if agent.is_banned() {
+        return Ok(Err(Refusal::AgentBanned));
+    }
+    if agent.lasting_key.is_empty() {
+        agent.lasting_key.clone_from(&command.key_sha256);
+        txn.put_agent(&agent);
+    } else if agent.lasting_key != command.key_sha256 {
+        return Ok(Err(Refusal::AlreadyExists));
+    }
+    Ok(Ok(Outcome::default()))
 }
 
 pub(super) fn allow(txn: &mut Txn<'_>) -> Ruling {
@@ -69,15 +96,50 @@ pub(super) fn note_member(txn: &mut Txn<'_>, command: &NoteDownstreamMember) -> 
         return Ok(Err(Refusal::NotFound));
     };
     let new = &command.member;
-    let same = agent
-        .member
-        .as_ref()
-        .filter(|known| (&known.cluster_id, known.node_id) == (&new.cluster_id, new.node_id));
-    // Otherwise a node could escape its removal under another ID.
-    let is_fixed = agent.member.is_some() && !agent.can_reattest;
-    if same.map_or(!new.removed && !is_fixed, |known| !known.removed) {
-        agent.member = Some(Box::new(new.clone()));
+    let is_accepted = match agent.member.as_deref() {
+        // The nodes from before a restore count again if their cluster does.
+        Some(known) if known.is(new) => {
+            !known.removed
+                || !known.refused
+                    && !new.removed
+                    && standing(txn, new)? == Some(ChildStanding::Current)
+        }
+        _ if new.removed => false,
+        // Otherwise a node could escape its removal under another ID.
+        Some(known) if !agent.can_reattest && !known.cluster_id.is_empty() => {
+            let is_survivor = command.past_cluster_ids.contains(&known.cluster_id)
+                && !(known.refused || known.is_stolen || known.is_unconfirmed || agent.is_banned());
+            match is_survivor.then(|| standing(txn, new)).transpose()? {
+                // Its cluster has to report first.
+                Some(None) => return Ok(Err(Refusal::Conflict)),
+                found => found
+                    .flatten()
+                    .is_some_and(|standing| standing != ChildStanding::Retired),
+            }
+        }
+        _ => true,
+    };
+    if is_accepted {
+        let known = agent.member.take().unwrap_or_default();
+        agent.member = Some(Box::new(DownstreamMember {
+            vouched_by: known.vouched_by,
+            is_stolen: known.is_stolen,
+            is_unconfirmed: known.is_unconfirmed,
+            ..new.clone()
+        }));
         txn.put_agent(&agent);
     }
     Ok(Ok(Outcome::default()))
+}
+
+/// That of the node's cluster; `None` if it has not reported, or before this version's feature level.
+fn standing(txn: &Txn<'_>, member: &DownstreamMember) -> Result<Option<ChildStanding>, StoreError> {
+    let Some(entry) = txn.entry(&member.entry_id)? else {
+        return Ok(None);
+    };
+    let (child, is_upgraded) = (
+        txn.child(&entry.spiffe_path, &member.cluster_id)?,
+        txn.is_upgraded()?,
+    );
+    Ok(child.filter(|_| is_upgraded).map(|child| child.standing()))
 }

@@ -9,7 +9,7 @@ use crate::command::{
 use crate::feed::ChangeKind;
 use crate::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Changed, Goal, HostList, KeyIntent, Member,
-    RemovedServer, Rotation, RotationEnd, RotationReason, SignIn, SigningRequest,
+    RemovedServer, Rotation, RotationEnd, RotationReason, Rotations, SignIn, SigningRequest,
 };
 use crate::store::StoreError;
 use crate::view::Txn;
@@ -24,6 +24,12 @@ pub(super) fn begin(txn: &mut Txn<'_>, command: &BeginRotation) -> Ruling {
         return Ok(Err(Refusal::Malformed));
     }
     let mut all = txn.rotations()?;
+    let mut command = command.clone();
+    let has_new_pin = command.pin_changed && all.owed.as_ref().is_some_and(|owed| owed.awaits_pin);
+    if let Err(refusal) = settle_owed(txn, &mut all, &mut command)? {
+        return Ok(Err(refusal));
+    }
+    let command = &command;
     let resumed =
         |last: &Rotation| last.sequence == command.resumes && last.end() != RotationEnd::Cancelled;
     let earlier = all.last.clone().filter(|l| l.is_open() || resumed(l));
@@ -45,7 +51,7 @@ pub(super) fn begin(txn: &mut Txn<'_>, command: &BeginRotation) -> Ruling {
         return Ok(Ok(Outcome::default()));
     }
     let mut rotation = match earlier {
-        Some(earlier) if command.resumes != 0 || earlier.covers(command) => {
+        Some(earlier) if command.resumes != 0 || earlier.covers(command) && !has_new_pin => {
             if command.reason() == RotationReason::Compromised && !earlier.is_after_theft() {
                 return Ok(Err(Refusal::NotFound));
             }
@@ -78,7 +84,34 @@ pub(super) fn begin(txn: &mut Txn<'_>, command: &BeginRotation) -> Ruling {
     Ok(Ok(Outcome::default()))
 }
 
-fn add_missing<T: PartialEq + Clone>(list: &mut Vec<T>, more: &[T]) {
+/// A rotation of the CA after a theft is the one that stolen servers need, once those of this cluster have left.
+fn settle_owed(
+    txn: &Txn<'_>,
+    all: &mut Rotations,
+    command: &mut BeginRotation,
+) -> Result<Result<(), Refusal>, StoreError> {
+    let is_after_theft = command.reason() == RotationReason::Compromised && command.resumes == 0;
+    let Some(owed) = all.owed.as_mut().filter(|_| is_after_theft) else {
+        return Ok(Ok(()));
+    };
+    owed.awaits_pin &= !command.pin_changed;
+    if owed.awaits_pin {
+        return Ok(Err(Refusal::PinUnchanged));
+    }
+    let has_stolen_member = txn
+        .members()?
+        .iter()
+        .any(|member| owed.node_ids.contains(&member.node_id));
+    if !has_stolen_member && command.kinds.contains(&AuthorityKind::X509.into()) {
+        add_missing(&mut command.kinds, &owed.begin.kinds);
+        add_missing(&mut command.downstream, &owed.begin.downstream);
+        command.force_after = command.force_after.or(owed.begin.force_after);
+        all.owed = None;
+    }
+    Ok(Ok(()))
+}
+
+pub(super) fn add_missing<T: PartialEq + Clone>(list: &mut Vec<T>, more: &[T]) {
     for item in more {
         if !list.contains(item) {
             list.push(item.clone());
@@ -139,7 +172,7 @@ fn select(txn: &mut Txn<'_>, mut rotation: Rotation) -> Result<Rotation, StoreEr
     let (reason, retires) = (rotation.reason(), rotation.retires);
     mark(txn, &mut rotation, |a| reason.selects(a, retires))?;
     if rotation.is_after_theft() {
-        end_access(txn, &rotation)?;
+        end_access(txn, &rotation.spared_sign_in)?;
         close_intents(txn, &rotation)?;
         // Downstream clusters learn of the theft with the next bundle.
         txn.bundle_changed()?;
@@ -181,20 +214,22 @@ fn mark(
 }
 
 /// Ends what the thief may have created with the old keys, or found on the stolen disk.
-fn end_access(txn: &mut Txn<'_>, rotation: &Rotation) -> Result<(), StoreError> {
+pub(super) fn end_access(txn: &mut Txn<'_>, spared_sign_in: &[u8]) -> Result<(), StoreError> {
     for sign_in in txn.sign_ins()? {
-        if !sign_in.ended && sign_in.row_key() != rotation.spared_sign_in {
+        if !sign_in.ended {
+            // The spared one must not end with the sign-in of its inviter.
             txn.put_sign_in(&SignIn {
-                ended: true,
+                ended: sign_in.row_key() != spared_sign_in,
+                inviter_principal: None,
                 ..sign_in
             });
         }
     }
     for invitation in txn.invitations()? {
-        txn.remove_invitation(&invitation);
+        txn.remove_invitation(&invitation)?;
     }
     for token in txn.join_tokens()? {
-        txn.remove_join_token(&token.sha256);
+        txn.remove_join_token(&token.sha256)?;
     }
     for token in txn.node_tokens()? {
         txn.remove_node_token(&token.sha256);

@@ -47,6 +47,7 @@ pub(super) fn create(txn: &mut Txn<'_>, command: &SetSwarm) -> Ruling {
         revoked: false,
         ..draft.clone()
     };
+    txn.changed(crate::feed::ChangeKind::SwarmCreated);
     txn.put_swarm(&swarm);
     Ok(Ok(Outcome::default()))
 }

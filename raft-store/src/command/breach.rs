@@ -83,6 +83,8 @@ pub enum Rule {
     Locked = 27,
     /// Only its owner lifts a lock.
     LockOwner = 28,
+    /// Only the department's present cluster gets keys, and no retired one.
+    OtherCluster = 29,
 }
 
 impl Breach {
@@ -186,6 +188,9 @@ impl fmt::Display for Breach {
             Rule::LockOwner => {
                 format!("the cluster administrators have locked {value}; ask an administrator or a responder of the whole cluster")
             }
+            Rule::OtherCluster => format!(
+                "the parent does not count the cluster {value}: it is retired, or its department has another cluster; `chancery status` at the parent says what to do"
+            ),
             Rule::Size => format!("an entry of department {name} may have at most {limit} bytes; use fewer selectors or DNS names"),
             Rule::Swarms => format!("department {name} has reached its limit of {limit} swarms"),
             Rule::Suspended => format!(

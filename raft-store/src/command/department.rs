@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use crate::model::{Department, Entry, FederatedBundle, Limits, SignIn};
+use crate::model::{Department, Entry, FederatedBundle, Limits, Person, SignIn};
 
 /// A caller whose rights come from role bindings. `apply` looks them up.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -16,6 +16,9 @@ pub struct Principal {
     /// Paths in the `admin_ids` of the node that received the call. It must not create their entries.
     #[prost(string, repeated, tag = "3")]
     pub admin_paths: Vec<String>,
+    /// Only in the record of what it has created, which belongs to the person instead of the sign-in.
+    #[prost(message, optional, tag = "4")]
+    pub person: Option<Person>,
 }
 
 /// Names a department.
@@ -55,6 +58,9 @@ pub struct EnrolDepartment {
     /// See [`crate::model::Agent::return_within`].
     #[prost(uint32, optional, tag = "4")]
     pub return_within: Option<u32>,
+    /// A new cluster that attaches while the tokens last replaces the department's present one.
+    #[prost(bool, tag = "5")]
+    pub replaces: bool,
 }
 
 /// See [`super::Command::SetDepartmentBundle`].
@@ -102,4 +108,7 @@ pub struct EndSignIns {
     /// Keys of their rows.
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub row_keys: Vec<Vec<u8>>,
+    /// Also ends the invitations, tokens and guests that were created with them.
+    #[prost(bool, tag = "2")]
+    pub may_be_stolen: bool,
 }

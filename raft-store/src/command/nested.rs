@@ -82,6 +82,9 @@ pub struct NoteChild {
     /// even if they are new.
     #[prost(string, repeated, tag = "5")]
     pub retired_x509_key_ids: Vec<String>,
+    /// Missing before this version's feature level.
+    #[prost(message, optional, tag = "6")]
+    pub succession: Option<crate::model::Succession>,
 }
 
 /// See [`super::Command::PruneChildren`].
@@ -98,8 +101,8 @@ impl PruneChildren {
     pub const UNLISTED_MAX: usize = 256;
 }
 
-/// See [`super::Command::RetireChild`]. The proposer has checked that no downstream entry names the
-/// path.
+/// See [`super::Command::RetireChild`]. While a downstream entry names the path, the record stays and refuses
+/// the cluster's ID.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct RetireChild {
     /// Path of the SPIFFE ID that it called with.

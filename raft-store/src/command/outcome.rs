@@ -114,6 +114,18 @@ pub enum Refusal {
     TooManyLocks = 160,
     /// The agent's host is locked.
     AgentLocked = 161,
+    /// Another machine has the name.
+    HostNameTaken = 170,
+    /// The host with the name is locked or banned.
+    HostNameLocked = 171,
+    /// The name is a group's, so it does not say which host to replace.
+    HostNameIsGroup = 172,
+    /// An administrator has retired the downstream cluster.
+    ClusterRetired = 173,
+    /// The caller is no server that may vouch, or the new server is shut out.
+    MayNotVouch = 174,
+    /// Nobody has confirmed that the PIN which a stolen server knew has changed.
+    PinUnchanged = 175,
 }
 
 /// Result of one item of a batch.

@@ -32,6 +32,9 @@ pub struct ReturnProof {
     /// `agents.return_within` of that node, in seconds.
     #[prost(uint32, tag = "4")]
     pub default_return_within: u32,
+    /// SHA-256 of the agent's lasting key, if that has answered a challenge too.
+    #[prost(bytes = "vec", tag = "5")]
+    pub lasting_key: Vec<u8>,
 }
 
 /// See [`super::Command::AllowReturns`].
@@ -58,4 +61,7 @@ pub struct NoteDownstreamMember {
     /// A removal applies only to the recorded node, and is final for it.
     #[prost(message, required, tag = "2")]
     pub member: DownstreamMember,
+    /// The IDs of the node's cluster before restores and recoveries.
+    #[prost(string, repeated, tag = "3")]
+    pub past_cluster_ids: Vec<String>,
 }

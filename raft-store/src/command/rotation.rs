@@ -38,6 +38,9 @@ pub struct BeginRotation {
     /// For [`RotationReason::Removal`]: the former members whose keys are retired.
     #[prost(uint64, repeated, tag = "10")]
     pub removed: Vec<u64>,
+    /// A person confirms that the PIN which a stolen server knew has changed.
+    #[prost(bool, tag = "11")]
+    pub pin_changed: bool,
 }
 
 /// See [`super::Command::EndRotation`].

@@ -1,9 +1,10 @@
 //! Which downstream clusters still count, and which roots they may trust.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::Directory;
-use crate::model::{Authority, AuthorityKind, Child, DownstreamCa};
+use crate::model::{Agent, Authority, AuthorityKind, Child, Department, DownstreamCa};
 
 /// The downstream servers that may still trust a root, by the paths of their SPIFFE IDs.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -22,26 +23,37 @@ impl Trusting {
 }
 
 impl Directory {
-    /// Whether another cluster has reported that it was restored from this one, which has been silent since. The
-    /// restored cluster has a new ID, and the old record stays for a month without ever confirming anything. After
-    /// a drill the original cluster still reports, so it still counts.
-    pub fn is_replaced(&self, child: &Child) -> bool {
-        let departments = self.departments();
-        let has_nodes_from_before_restore = departments
-            .of_server(&child.path)
+    /// The records of the clusters with this path.
+    pub fn children_of<'a>(&'a self, path: &str) -> impl Iterator<Item = &'a Child> + use<'a> {
+        let prefix = crate::view::parent_key(path, None);
+        self.nested
+            .range(prefix.clone()..)
+            .take_while(move |(key, _)| key.starts_with(&prefix))
+            .map(|(_, child)| &**child)
+    }
+
+    /// The agents of a department's servers.
+    pub fn enrolled_servers<'a>(
+        &'a self,
+        department: &'a Department,
+    ) -> impl Iterator<Item = &'a Arc<Agent>> {
+        department
+            .enrolled
+            .iter()
+            .filter_map(|id| self.agent(&self.entry(id)?.parent_path))
+    }
+
+    /// The agents that get the SPIFFE ID of this downstream server directly, itself included.
+    pub fn fellow_servers<'a>(
+        &'a self,
+        server: &Agent,
+    ) -> impl Iterator<Item = &'a Arc<Agent>> + use<'a> {
+        self.entries_of_parent_after(&server.path, 0)
+            .find(|entry| entry.downstream)
             .into_iter()
-            .flat_map(|department| &department.enrolled)
-            .filter_map(|id| self.agent(&self.entry(id)?.parent_path)?.member.as_deref())
-            .any(|node| node.cluster_id == child.cluster_id && node.removed && !node.refused);
-        let last_contact = departments
-            .health_of(&child.path, &child.cluster_id)
-            .map_or(child.last_seen, |health| {
-                health.received_at.max(child.last_seen)
-            });
-        has_nodes_from_before_restore
-            && self
-                .children()
-                .any(|other| other.path == child.path && other.first_seen > last_contact)
+            .flat_map(|own| self.entries_named(&own.spiffe_path))
+            .filter(|entry| entry.downstream)
+            .filter_map(|entry| self.agent(&entry.parent_path))
     }
 
     /// Who may still trust this cluster's own `root` at `now` (Unix seconds), after its revocation.
@@ -77,16 +89,14 @@ impl Directory {
     /// A cluster that has lost its entry cannot receive the trust bundle any more, so waiting would not help.
     fn reported_roots(&self) -> impl Iterator<Item = (&Child, &Vec<String>)> {
         self.children()
-            .filter(|child| {
-                self.downstream_entry(&child.path).is_some() && !self.is_replaced(child)
-            })
+            .filter(|child| self.downstream_entry(&child.path).is_some() && child.is_current())
             .filter_map(|child| Some((&**child, &child.trusted_roots.as_ref()?.ids)))
     }
 
     fn cas_without_report(&self, now: i64) -> impl Iterator<Item = &DownstreamCa> {
         let cannot_report = |ca: &DownstreamCa| {
             self.child(&ca.caller_path, &ca.cluster_id)
-                .is_none_or(|child| child.trusted_roots.is_none() && !self.is_replaced(child))
+                .is_none_or(|child| child.trusted_roots.is_none() && child.is_current())
         };
         self.downstream_cas()
             .map(|ca| &**ca)

@@ -49,6 +49,7 @@ impl DirectoryBuilder {
         for (_, entry) in self.entries {
             // The departments were added while there were no entries to count.
             self.directory.departments.add_entry(&entry);
+            self.directory.hosts.automatic_entries += usize::from(entry.is_automatic());
             self.directory.entries.finish_insert(entry);
         }
         self.directory

@@ -9,7 +9,7 @@ use crate::model::{Agent, ClosedOrigin, LockOwner, Origin, Selector};
 impl Directory {
     /// The origin of an unused join token.
     pub fn origin_of_token(&self, sha256: &[u8]) -> Option<&Origin> {
-        self.join_token_origins.get(sha256)
+        self.join_token(sha256)?.origin.as_deref()
     }
 
     /// The agents with this origin, also banned ones. It reads all agents.
@@ -39,6 +39,7 @@ impl Directory {
             &self.cluster.trust_domain,
             &entries,
             open_enrolment.cloned(),
+            self.cluster.is_upgraded(),
         )
     }
 
@@ -72,7 +73,10 @@ impl Directory {
             .find(|closed| closed.refuses(owner))
     }
 
-    fn closures_of(&self, origin: &Origin) -> impl Iterator<Item = &ClosedOrigin> + use<'_> {
+    pub(super) fn closures_of(
+        &self,
+        origin: &Origin,
+    ) -> impl Iterator<Item = &ClosedOrigin> + use<'_> {
         let prefix = origin.key_prefix();
         self.closed_origins
             .range(prefix.clone()..)

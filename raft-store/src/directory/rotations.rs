@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use super::Directory;
-use crate::model::{Authority, AuthorityKind, AuthorityStatus, Member, Rotations};
+use crate::command::BeginRotation;
+use crate::model::{
+    Agent, Authority, AuthorityKind, AuthorityStatus, DownstreamMember, Member, Rotations,
+};
 
 impl Directory {
     /// The last rotation and the removed servers.
@@ -59,6 +62,35 @@ impl Directory {
                     .is_none_or(|hosts| hosts.sequences.iter().any(is_alive))
             })
             .map(|a| &a.upstream_root)
+    }
+
+    /// The stolen servers of downstream clusters that could still get new keys from their fellow members.
+    pub fn stolen_servers_to_remove(&self) -> impl Iterator<Item = &Arc<Agent>> {
+        let paths = self
+            .rotations
+            .owed
+            .iter()
+            .flat_map(|owed| &owed.agent_paths);
+        paths.filter_map(|path| self.agent(path)).filter(|stolen| {
+            let Some(member) = stolen.member.as_ref().filter(|member| !member.removed) else {
+                return false;
+            };
+            self.fellow_servers(stolen).any(|other| {
+                let gets_keys = |own: &DownstreamMember| {
+                    own.cluster_id == member.cluster_id && !own.removed && !own.is_unconfirmed
+                };
+                !other.is_banned() && other.member.as_deref().is_some_and(gets_keys)
+            })
+        })
+    }
+
+    /// The command of the rotation that stolen servers need, once they cannot get its keys.
+    pub fn due_rotation(&self) -> Option<&BeginRotation> {
+        let owed = self.rotations.owed.as_ref()?;
+        let is_due = !owed.awaits_pin
+            && owed.node_ids.iter().all(|id| self.member(*id).is_none())
+            && self.stolen_servers_to_remove().next().is_none();
+        is_due.then_some(&owed.begin)
     }
 
     /// Whether an invitation or an unused join token exists.

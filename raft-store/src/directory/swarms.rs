@@ -36,6 +36,11 @@ impl Swarms {
         self.by_name.values()
     }
 
+    /// Whether there is neither a swarm nor a revocation.
+    pub fn is_empty(&self) -> bool {
+        self.by_name.is_empty() && self.revocations.is_empty()
+    }
+
     /// The swarm whose prefix a path begins with.
     pub fn of_path(&self, path: &str) -> Option<&Arc<Swarm>> {
         ancestors(path).find_map(|prefix| self.by_prefix.get(prefix))

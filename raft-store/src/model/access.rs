@@ -48,6 +48,9 @@ pub struct SignIn {
     /// The cluster's running time at which it expires even if the date goes back; 0 if unknown.
     #[prost(int64, tag = "14")]
     pub running_end_ms: i64,
+    /// The inviter, if its rights come from roles. The sign-in ends with them.
+    #[prost(message, optional, boxed, tag = "15")]
+    pub inviter_principal: Option<Box<crate::command::Principal>>,
 }
 
 impl SignIn {

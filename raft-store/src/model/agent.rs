@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use prost::Message;
 
-use super::{DownstreamMember, Origin, Selector};
+use super::{Creator, DownstreamMember, NameClaim, Origin, Selector};
 
 /// A renewed agent SVID that has not been used yet. In a restored state it may also stand for all
 /// SVIDs that the agent may have received after the backup, whose serial numbers are unknown.
@@ -94,6 +94,12 @@ pub struct Agent {
     /// SHA-256 of the public keys of the last SVIDs that it got for downstream entries from a stolen authority.
     #[prost(bytes = "vec", repeated, tag = "17")]
     pub downstream_keys: Vec<Vec<u8>>,
+    /// SHA-256 of the secret with which its machine uses invitations; empty if that is unknown.
+    #[prost(bytes = "vec", tag = "18")]
+    pub machine: Vec<u8>,
+    /// SHA-256 of the public key that it keeps across renewals; empty until it has registered one.
+    #[prost(bytes = "vec", tag = "19")]
+    pub lasting_key: Vec<u8>,
 }
 
 /// The attestation that used a join token. Its response may be lost, so the same key may repeat it.
@@ -135,9 +141,10 @@ impl Agent {
                 .any(|svid| svid.return_key == key_sha256)
     }
 
-    /// Whether it may hold an SVID whose key is not on record, and cannot attest again.
+    /// Whether it may hold an SVID whose key is not on record, and has no other way to return.
     pub fn may_lack_recorded_key(&self) -> bool {
         !self.can_reattest
+            && self.lasting_key.is_empty()
             && (self.return_key.is_empty()
                 || self.pending.iter().any(|svid| svid.unrecorded().is_some()))
     }
@@ -156,6 +163,11 @@ impl Agent {
         let is_current = self.return_key == key_sha256 && now < self.expires_at;
         self.is_first_key(key_sha256)
             && (is_current || self.token_use.as_ref().is_some_and(is_recent))
+    }
+
+    /// Whether it is a server of a downstream cluster, and so no host.
+    pub fn is_server(&self) -> bool {
+        self.member.is_some() || self.return_within.is_some()
     }
 
     /// Whether it is banned for good, or by a lock.
@@ -215,4 +227,24 @@ pub struct JoinToken {
     /// The cluster's running time at which it expires even if the date goes back; 0 if unknown.
     #[prost(int64, tag = "6")]
     pub running_end_ms: i64,
+    /// Missing if an older version created it.
+    #[prost(message, optional, boxed, tag = "7")]
+    pub creator: Option<Box<Creator>>,
+    /// Missing if it gives no name, or an older version created it.
+    #[prost(message, optional, boxed, tag = "8")]
+    pub name: Option<Box<NameClaim>>,
+    /// Becomes [`Agent::member`], for a server that another one has vouched for.
+    #[prost(message, optional, boxed, tag = "9")]
+    pub member: Option<Box<DownstreamMember>>,
+}
+
+impl JoinToken {
+    /// The department whose servers it admits.
+    pub fn enrolled_department(&self) -> Option<&str> {
+        let origin = self
+            .origin
+            .as_ref()
+            .filter(|origin| origin.kind() == super::OriginKind::Enrolment)?;
+        Some(origin.id.split_once('/')?.0)
+    }
 }

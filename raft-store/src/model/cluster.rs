@@ -49,6 +49,12 @@ pub struct Member {
     /// An administrator has stated that its disk is destroyed.
     #[prost(bool, tag = "14")]
     pub is_disk_safe: bool,
+    /// The member at which its invitation or token was created; 0 if that is unknown.
+    #[prost(uint64, tag = "15")]
+    pub joined_through: u64,
+    /// The [hidden](crate::apply::hidden_token) join token with which it asks to be admitted by the parent cluster.
+    #[prost(string, tag = "16")]
+    pub parent_token: String,
 }
 
 impl Member {
@@ -103,6 +109,9 @@ pub struct NodeToken {
     /// The member on whose admin socket it or its invitation was created; otherwise 0.
     #[prost(uint64, tag = "6")]
     pub invited_on: u64,
+    /// Missing if an older version created it.
+    #[prost(message, optional, boxed, tag = "7")]
+    pub creator: Option<Box<super::Creator>>,
 }
 
 /// State of the cluster as a whole.

@@ -71,6 +71,16 @@ impl Entry {
     /// entries must fit a response.
     pub const BYTES_MAX: usize = 256 << 10;
 
+    /// Whether it only names a host or admits a department's server, so that nobody has written it.
+    pub fn is_automatic(&self) -> bool {
+        let is_alias = !self.admin
+            && !self.downstream
+            && matches!(self.selectors.as_slice(), [only] if only.kind == "spiffe_id" && only.value.ends_with(self.parent_path.as_str()));
+        self.parent_path.starts_with(super::Agent::JOIN_TOKEN_PATH)
+            && (is_alias
+                || self.downstream && self.spiffe_path.starts_with(super::Department::SERVERS))
+    }
+
     /// Whether it is the alias entry of a join token. Such an entry is deleted with the agent that
     /// attested with the token.
     pub fn is_join_token_alias(&self, trust_domain: &str) -> bool {

@@ -2,7 +2,7 @@
 
 use prost::{Enumeration, Message};
 
-use super::{Binding, Lock, LockKind, Origin, OriginKind, Role};
+use super::{Binding, Creator, Lock, LockKind, Naming, Origin, OriginKind, Role};
 use crate::command::Principal;
 
 /// An invitation. Its secret is not stored. A used one stays until it expires, so that a joiner can repeat its call.
@@ -53,6 +53,13 @@ pub struct Invitation {
     /// The member on whose admin socket it was created; otherwise 0.
     #[prost(uint64, tag = "15")]
     pub invited_on: u64,
+    /// The member at which it was created; 0 if that is unknown.
+    #[prost(uint64, tag = "16")]
+    pub created_on: u64,
+    /// Of a host; [`Naming::Shared`] if an older version created it. [`Naming::Replacement`] also applies to the
+    /// cluster of a department.
+    #[prost(enumeration = "Naming", tag = "17")]
+    pub naming: i32,
 }
 
 /// Who may use an invitation.
@@ -124,6 +131,24 @@ impl Invitation {
     pub(crate) fn is_ended_by(&self, lock: &Lock) -> bool {
         self.inviter == lock.target
             || lock.kind() == LockKind::Person && self.uses_left() > 0 && self.is_for(&lock.target)
+    }
+
+    /// What happens if another host has the name.
+    pub fn naming_of_host(&self) -> Naming {
+        match self.naming() {
+            Naming::Shared if self.count > 1 => Naming::Group,
+            Naming::Shared => Naming::Single,
+            naming => naming,
+        }
+    }
+
+    /// The creator of all that it admits.
+    pub fn creator(&self) -> Creator {
+        Creator {
+            id: self.inviter.clone(),
+            principal: self.principal.clone(),
+            node_id: self.created_on,
+        }
     }
 
     /// How often it can still be used.

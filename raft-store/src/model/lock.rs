@@ -54,6 +54,10 @@ pub struct Lock {
     /// Of a host: the origins that admit no new hosts.
     #[prost(message, repeated, tag = "15")]
     pub closed: Vec<Origin>,
+    /// Of a SPIFFE ID: when the credentials from before the lock have expired. A lock that ends sooner leaves a
+    /// rekey until then.
+    #[prost(int64, tag = "16")]
+    pub credentials_until: i64,
 }
 
 /// What a [`Lock`] is about.
@@ -128,12 +132,17 @@ impl Lock {
             .map_or(0, |(now_ms, then_ms)| {
                 now_ms.saturating_sub(then_ms) / 1_000
             });
+        let credentials_until = self.credentials_until.max(second.credentials_until);
         let longer = match (self.until, second.until) {
             (0, _) => self,
             (first_end, second_end @ 1..) if second_end <= first_end.saturating_add(moved) => self,
             _ => second,
         };
-        Self { closed, ..longer }
+        Self {
+            closed,
+            credentials_until,
+            ..longer
+        }
     }
 
     /// Only running time counts since its creation, so no jump of the date shortens it.
@@ -146,6 +155,30 @@ impl Lock {
         // The credentials that a rekey refuses expire by the date.
         let waits_for_date = self.kind() == LockKind::Rekey && time.unix_seconds() < deadline;
         deadline > 0 && deadline <= reached && !waits_for_date
+    }
+
+    /// By how much the weight of `all` locks is below the limits that apply to this one.
+    pub fn room_among<'a>(&self, all: impl IntoIterator<Item = &'a Self>) -> isize {
+        let mut room = [
+            Self::COUNT_MAX,
+            Self::OF_DEPARTMENTS_MAX,
+            Self::OF_DEPARTMENT_MAX,
+        ]
+        .map(usize::cast_signed);
+        for lock in all {
+            let limits = match lock.owner() {
+                LockOwner::Parent => 0,
+                LockOwner::Platform => 1,
+                LockOwner::Department => 2 + usize::from(lock.department == self.department),
+            };
+            room.iter_mut()
+                .take(limits)
+                .for_each(|left| *left -= lock.weight().cast_signed());
+        }
+        match self.owner() {
+            LockOwner::Department => room.into_iter().fold(isize::MAX, isize::min),
+            LockOwner::Platform | LockOwner::Parent => room[0],
+        }
     }
 
     /// It counts once for each 256 bytes of its target.

@@ -1,8 +1,8 @@
 //! The upstream CA and downstream clusters.
 
-use prost::Message;
+use prost::{Enumeration, Message};
 
-use super::{AuditCheckpoint, BundleAuthority, Cluster};
+use super::{AuditCheckpoint, BundleAuthority, Cluster, Department};
 
 /// The last bundle that was taken over from the upstream.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -60,9 +60,98 @@ pub struct Child {
     /// published again.
     #[prost(string, repeated, tag = "21")]
     pub tainted_key_ids: Vec<String>,
+    /// Set by `apply`.
+    #[prost(enumeration = "ChildStanding", tag = "22")]
+    pub standing: i32,
+    /// Unix second until which a new cluster of its department replaces it, because an administrator has asked for
+    /// that. Set by `apply`.
+    #[prost(int64, tag = "23")]
+    pub replaceable_until: i64,
+}
+
+/// Whether a downstream cluster counts. A department has one cluster that does, and its others get no keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum ChildStanding {
+    /// It counts.
+    Current = 0,
+    /// A cluster that was restored or recovered from it has taken over.
+    Replaced = 1,
+    /// It takes over when its predecessor is silent.
+    Waiting = 2,
+    /// It has reported beside the department's cluster, so a person decides.
+    Contested = 3,
+    /// Its ID is refused.
+    Retired = 4,
+}
+
+/// What decides whether a reporting cluster takes over from others with its SPIFFE ID.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Succession {
+    /// Its IDs before restores and recoveries.
+    #[prost(string, repeated, tag = "1")]
+    pub past_cluster_ids: Vec<String>,
+    /// None of the others that count is attached.
+    #[prost(bool, tag = "2")]
+    pub are_others_silent: bool,
+    /// One of those has reported since this cluster first did.
+    #[prost(bool, tag = "3")]
+    pub have_both_reported: bool,
+}
+
+impl Succession {
+    /// The standing of the `reporting` cluster at `now` (Unix seconds), and the `recorded` ones of its SPIFFE ID whose
+    /// standing changes with that.
+    pub fn decide<'a>(
+        &self,
+        reporting: &Child,
+        recorded: &[&'a Child],
+        now: i64,
+    ) -> (ChildStanding, Vec<(&'a Child, ChildStanding)>) {
+        use ChildStanding::{Contested, Current, Replaced, Retired, Waiting};
+        let is_it = |child: &&Child| child.cluster_id == reporting.cluster_id;
+        let known = recorded.iter().copied().find(is_it).map(Child::standing);
+        let is_named = |child: &Child| self.past_cluster_ids.contains(&child.cluster_id);
+        let others = recorded
+            .iter()
+            .copied()
+            .filter(|child| child.is_current() && !is_it(child));
+        let all_become = |standing| others.clone().map(|child| (child, standing)).collect();
+        // Only the last release reports no trusted roots, and it cannot name its predecessor here either.
+        let is_successor =
+            recorded.iter().any(|child| is_named(child)) || reporting.trusted_roots.is_none();
+        match known {
+            Some(settled @ (Current | Retired)) => (settled, Vec::new()),
+            // Any number of clusters may be attached by hand with one SPIFFE ID.
+            _ if !reporting.is_of_department() => {
+                let named = others
+                    .clone()
+                    .filter(|child| known.is_none() && is_named(child));
+                (Current, named.map(|child| (child, Replaced)).collect())
+            }
+            _ if others.clone().next().is_none() => (Current, Vec::new()),
+            None if others.clone().all(|child| now < child.replaceable_until) => {
+                (Current, all_become(Retired))
+            }
+            Some(held @ (Replaced | Contested)) => (held, Vec::new()),
+            _ if !is_successor || self.have_both_reported => (Contested, Vec::new()),
+            _ if self.are_others_silent => (Current, all_become(Replaced)),
+            _ => (Waiting, Vec::new()),
+        }
+    }
 }
 
 impl Child {
+    /// Whether it counts: it gets keys, and rotations and locks wait for it.
+    pub fn is_current(&self) -> bool {
+        self.standing() == ChildStanding::Current
+    }
+
+    /// Whether it was enrolled, instead of attached by hand.
+    pub fn is_of_department(&self) -> bool {
+        self.path.starts_with(Department::SERVERS)
+    }
+
     /// Most `tainted_key_ids`: as many as one SPIFFE ID can have in the bundle.
     pub const TAINTED_KEYS_MAX: usize = 256;
     /// Records at most.

@@ -30,7 +30,7 @@ pub enum OriginKind {
     PublicKey = 2,
     /// `CLUSTER/NAME`. A kubelet's credential is for the name, so it can register again with another UID.
     KubernetesNode = 3,
-    /// The path of a join token's alias. Only locks have it: it keeps departments from reusing the name.
+    /// The path of a join token's alias. Only locks have it; see [`NameHolders::locks`](super::NameHolders::locks).
     HostName = 4,
 }
 
@@ -156,11 +156,16 @@ impl ClosedOrigin {
         })
     }
 
-    /// The row of a banned agent, without its department. A ban closes only a key, because invitations and
-    /// node names are also meant for other machines.
-    pub(crate) fn of_ban(agent: &Agent) -> Option<Self> {
+    /// The row of a banned agent, without its department. Before this version's feature level, a ban closes only a key.
+    pub(crate) fn of_ban(agent: &Agent, is_upgraded: bool) -> Option<Self> {
         let origin = agent.origin.as_deref()?;
-        (agent.is_banned_for_good() && origin.kind() == OriginKind::PublicKey).then(|| Self {
+        let is_closed = match origin.kind() {
+            OriginKind::PublicKey => true,
+            OriginKind::Invitation | OriginKind::KubernetesNode => is_upgraded,
+            // The ban deletes its unused tokens.
+            OriginKind::Enrolment | OriginKind::HostName => false,
+        };
+        (agent.is_banned_for_good() && is_closed).then(|| Self {
             origin: origin.clone(),
             agent_path: agent.path.clone(),
             department: String::new(),
@@ -189,7 +194,13 @@ impl Agent {
         trust_domain: &str,
         entries: &[impl Borrow<Entry>],
         open_enrolment: Option<Origin>,
+        is_upgraded: bool,
     ) -> Vec<Origin> {
+        let entries = || entries.iter().map(Borrow::<Entry>::borrow);
+        let names = entries()
+            .filter(|entry| entry.is_join_token_alias(trust_domain))
+            .take(Self::RESERVED_NAMES_MAX)
+            .map(|alias| Origin::new(OriginKind::HostName, alias.spiffe_path.as_str()));
         let mut closed = Vec::from_iter(self.origin.as_deref().cloned());
         if owner == LockOwner::Department {
             // The platform may have assigned a host of its own invitation or enrolment to the department.
@@ -198,18 +209,18 @@ impl Agent {
                 OriginKind::Invitation => !self.department.is_empty(),
                 OriginKind::Enrolment | OriginKind::HostName => false,
             });
+            // Only the first one is that of the department's own token.
+            closed.extend(names.take(usize::from(is_upgraded && !self.department.is_empty())));
             return closed;
         }
         // An enrolment from after the first lock is that of the replacement.
         closed.extend(open_enrolment.filter(|_| !self.locked || self.origin.is_none()));
-        closed.extend(
-            entries
-                .iter()
-                .map(Borrow::<Entry>::borrow)
-                .filter(|entry| entry.is_join_token_alias(trust_domain))
-                .take(Self::RESERVED_NAMES_MAX)
-                .map(|alias| Origin::new(OriginKind::HostName, alias.spiffe_path.as_str())),
-        );
+        closed.extend(names);
+        if let Some(member) = self.member.as_ref().filter(|_| is_upgraded) {
+            let departments = entries()
+                .filter_map(|entry| entry.spiffe_path.strip_prefix(super::Department::SERVERS));
+            closed.extend(departments.take(1).map(|name| member.origin(name)));
+        }
         closed.dedup();
         closed
     }

@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::{Agent, Cluster, Entry};
+use super::{Agent, Cluster, Entry, Origin, OriginKind, PendingSvid};
 use crate::command::{Refusal, ReturnProof};
 
 /// The node of a downstream cluster that an agent stands for.
@@ -23,6 +23,28 @@ pub struct DownstreamMember {
     /// Its SVID is refused too. Not for the nodes from before a restore, which may have been a drill.
     #[prost(bool, tag = "5")]
     pub refused: bool,
+    /// Path of the agent of the member that vouched for it; empty if it was enrolled.
+    #[prost(string, tag = "6")]
+    pub vouched_by: String,
+    /// An administrator has reported it as stolen, so its cluster is to remove it.
+    #[prost(bool, tag = "7")]
+    pub is_stolen: bool,
+    /// It may be a thief's, and gets no SVID of its downstream entry until a person confirms it.
+    #[prost(bool, tag = "8")]
+    pub is_unconfirmed: bool,
+}
+
+impl DownstreamMember {
+    /// Whether both are the same node.
+    pub fn is(&self, other: &Self) -> bool {
+        (&self.cluster_id, self.node_id) == (&other.cluster_id, other.node_id)
+    }
+
+    /// The origin of the agents that this node of a department gets by vouching.
+    pub(crate) fn origin(&self, department: &str) -> Origin {
+        let id = format!("{department}/{}.{}", self.cluster_id, self.node_id);
+        Origin::new(OriginKind::Enrolment, id)
+    }
 }
 
 impl Cluster {
@@ -81,6 +103,7 @@ impl Agent {
         let expires_at = recorded
             .max()
             .or(unrecorded)
+            .or_else(|| self.expiry_by_lasting_key(proof))
             .ok_or(Refusal::ReturnKeyUnknown)?;
         let is_member = match &self.member {
             Some(member) => !member.removed && entry.is_some_and(|entry| entry.downstream),
@@ -96,6 +119,27 @@ impl Agent {
             _ if cluster.are_returns_paused() => Err(Refusal::ReturnsPaused),
             _ => Ok(()),
         }
+    }
+
+    /// Whether the proof has its lasting key.
+    pub fn has_lasting_key(&self, proof: &ReturnProof) -> bool {
+        !self.lasting_key.is_empty() && self.lasting_key == proof.lasting_key
+    }
+
+    /// The lasting key counts only while a restore has left the agent's present key unknown. Nothing proves the
+    /// expiry of the SVID then, so this is the latest that the records allow.
+    fn expiry_by_lasting_key(&self, proof: &ReturnProof) -> Option<i64> {
+        let window = self.return_within.unwrap_or(proof.default_return_within);
+        let open_until = self.expires_at.saturating_add(window.into());
+        self.pending
+            .iter()
+            .filter_map(PendingSvid::unrecorded)
+            .filter(|_| self.has_lasting_key(proof))
+            .map(|signed| match *signed.start() <= open_until {
+                true => proof.expires_at.min(*signed.end()),
+                false => self.expires_at,
+            })
+            .max()
     }
 
     /// The recorded keys of its current and pending SVIDs, each with the SVID's expiry.

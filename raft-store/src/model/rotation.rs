@@ -14,6 +14,29 @@ pub struct Rotations {
     /// The oldest first.
     #[prost(message, repeated, tag = "2")]
     pub removed: Vec<RemovedServer>,
+    /// The rotation that a stolen server needs, until it has begun.
+    #[prost(message, optional, boxed, tag = "3")]
+    pub owed: Option<Box<OwedRotation>>,
+    /// Digests of the cluster secrets that stolen servers knew, the oldest first. No server joins by one of them.
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    pub stolen_secrets: Vec<Vec<u8>>,
+}
+
+/// A rotation that waits until stolen servers can no longer get its keys. The leader begins it then.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct OwedRotation {
+    /// Its command.
+    #[prost(message, required, tag = "1")]
+    pub begin: BeginRotation,
+    /// The members that must have left.
+    #[prost(uint64, repeated, tag = "2")]
+    pub node_ids: Vec<u64>,
+    /// Paths of the agents of the servers that their departments must have removed.
+    #[prost(string, repeated, tag = "3")]
+    pub agent_paths: Vec<String>,
+    /// A stolen server knew the PIN of the HSM that would have the new keys, and nobody has confirmed a new one.
+    #[prost(bool, tag = "4")]
+    pub awaits_pin: bool,
 }
 
 impl Rotations {

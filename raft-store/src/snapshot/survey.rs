@@ -140,6 +140,16 @@ fn check_whole(survey: &Survey) -> Result<(), StoreError> {
 fn check_row(header: &Header, table: Table, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
     let own_key = match table {
         Table::Meta => return check_meta(header, key, value),
+        Table::HostGroups => {
+            message::<crate::model::HostGroup>(table, value)?
+                .path
+                .as_bytes()
+                == key
+        }
+        Table::FormerEntries => {
+            message::<crate::model::FormerEntry>(table, value)?;
+            key.contains(&0)
+        }
         Table::Entries => message::<Entry>(table, value)?.id.as_bytes() == key,
         Table::Agents => message::<Agent>(table, value)?.path.into_bytes() == key,
         Table::JoinTokens => message::<JoinToken>(table, value)?.sha256 == key,

@@ -85,7 +85,16 @@ pub fn may_issue_to_agent(
     agent_path: &str,
     entry: &Arc<Entry>,
 ) -> Option<Issuable> {
-    check_agent(directory.agent(agent_path)?).ok()?;
+    let agent = directory.agent(agent_path)?;
+    check_agent(agent).ok()?;
+    if entry.downstream
+        && agent
+            .member
+            .as_ref()
+            .is_some_and(|member| member.is_unconfirmed)
+    {
+        return None;
+    }
     // An entry may have been deleted and created again with the same ID for something else.
     let stored = directory.authorized_entry(agent_path, &entry.id)?;
     let is_same = Arc::ptr_eq(&stored, entry) || stored == *entry;

@@ -48,14 +48,14 @@ impl Txn<'_> {
         }
         for token in self.records::<JoinToken>(Table::JoinTokens, &[], usize::MAX / 4)? {
             if token.department == name {
-                self.remove_join_token(&token.sha256);
+                self.remove_join_token(&token.sha256)?;
             }
         }
         for invitation in self.invitations()? {
             if invitation.department == name
                 || invitation.kind() == Invited::Department && invitation.name == name
             {
-                self.remove_invitation(&invitation);
+                self.remove_invitation(&invitation)?;
             }
         }
         for sign_in in self.sign_ins()? {
@@ -214,6 +214,14 @@ impl Txn<'_> {
         })
     }
 
+    /// Whether this command has written a row of the table.
+    pub(crate) fn has_written(&self, table: Table) -> bool {
+        self.own
+            .range(vec![table as u8]..vec![table as u8 + 1])
+            .next()
+            .is_some()
+    }
+
     /// The rows of a table that this command and earlier ones of its batch have written.
     fn written(&self, table: Table) -> BTreeMap<&[u8], Option<&[u8]>> {
         let range = || vec![table as u8]..vec![table as u8 + 1];
@@ -315,11 +323,12 @@ impl Txn<'_> {
     }
 
     /// Removes an invitation, with the unused tokens that it has created.
-    pub fn remove_invitation(&mut self, invitation: &Invitation) {
+    pub fn remove_invitation(&mut self, invitation: &Invitation) -> Result<(), StoreError> {
         self.remove(Table::Invitations, &invitation.sha256);
         for sha256 in &invitation.used_for {
-            self.remove_join_token(sha256);
+            self.remove_join_token(sha256)?;
             self.remove_node_token(sha256);
         }
+        Ok(())
     }
 }

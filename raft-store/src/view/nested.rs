@@ -20,6 +20,11 @@ impl Txn<'_> {
             .collect()
     }
 
+    /// The downstream clusters with this path.
+    pub(crate) fn children_of(&self, path: &str) -> Result<Vec<Child>, StoreError> {
+        self.records(Table::Children, &parent_key(path, None), usize::MAX / 4)
+    }
+
     /// Inserts or replaces a downstream cluster.
     pub fn put_child(&mut self, child: &Child) {
         self.put(Table::Children, &child_key(child), child);

@@ -16,6 +16,11 @@ impl Txn<'_> {
         Ok(self.cluster()?.filter(|cluster| cluster.is_upgraded()))
     }
 
+    /// Whether it has.
+    pub fn is_upgraded(&self) -> Result<bool, StoreError> {
+        Ok(self.upgraded_cluster()?.is_some())
+    }
+
     /// The last rotation and the removed servers.
     pub fn rotations(&self) -> Result<Rotations, StoreError> {
         Ok(self

@@ -52,6 +52,7 @@ fn enrol(world: &mut World, token: &str) {
         name: "lab".into(),
         entries,
         ttl: 60,
+        replaces: false,
     }));
 }
 
@@ -301,6 +302,7 @@ fn create_sign_in_token_works_once_also_after_its_record_is_gone() {
     );
     world.ok(Command::EndSignIns(EndSignIns {
         row_keys: vec![record(1, 1, end).row_key()],
+        may_be_stolen: false,
     }));
     assert_eq!(
         world.refused(create(record(1, 1, end))),

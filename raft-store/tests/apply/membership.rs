@@ -47,6 +47,7 @@ fn token(byte: u8, replaces: u64) -> Command {
             replaces,
             invited_on: 0,
             running_end_ms: 0,
+            creator: None,
         }),
         ttl: 60,
     })

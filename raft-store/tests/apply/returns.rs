@@ -43,6 +43,7 @@ fn with(key: u8, window: u32) -> Command {
             signed_at: Some(NOW),
             expires_at: NOW,
             default_return_within: window,
+            lasting_key: Vec::new(),
         },
     })
 }
@@ -84,10 +85,14 @@ fn return_agent_of_removed_node_or_cluster_is_refused() {
             entry_id: "e".into(),
             removed,
             refused: false,
+            is_stolen: false,
+            is_unconfirmed: false,
+            vouched_by: String::new(),
         };
         Command::NoteDownstreamMember(NoteDownstreamMember {
             path: AGENT.into(),
             member,
+            past_cluster_ids: Vec::new(),
         })
     };
     for removed in [false, true, false] {
@@ -173,6 +178,7 @@ fn note_member_under_another_id_does_not_escape_its_removal() {
         world.ok(Command::NoteDownstreamMember(NoteDownstreamMember {
             path: AGENT.into(),
             member,
+            past_cluster_ids: Vec::new(),
         }));
     }
     assert!(world.agent(AGENT).unwrap().is_removed_node());

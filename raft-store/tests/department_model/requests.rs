@@ -240,6 +240,7 @@ pub(super) fn proposal(caller: Option<&str>, action: &Action) -> Proposal {
             },
             spiffe_id: if is_person { String::new() } else { who.into() },
             admin_paths: vec![BOSS.into()],
+            person: None,
         };
         Actor {
             principal: Some(Box::new(principal)),
@@ -317,6 +318,7 @@ fn command(action: &Action) -> Command {
         Action::Unbind(grant) => Command::Unbind(binding(*grant)),
         Action::EndSignIn(who) => Command::EndSignIns(EndSignIns {
             row_keys: vec![sign_in(who).row_key()],
+            may_be_stolen: false,
         }),
         Action::SetBundle => set_bundle(),
     }

@@ -334,7 +334,7 @@ fn cluster_command() -> impl Strategy<Value = Command> {
         }),
         2 => (1u8..3, any::<bool>(), 0u64..4, 0i64..4).prop_map(|(token, auto_promote, replaces, ttl)| {
             Command::CreateNodeToken(CreateNodeToken {
-                token: Some(NodeToken { sha256: vec![token; 32], expires_at: 0, auto_promote, replaces, invited_on: 0, running_end_ms: 0, }),
+                token: Some(NodeToken { sha256: vec![token; 32], expires_at: 0, auto_promote, replaces, invited_on: 0, running_end_ms: 0, creator: None, }),
                 ttl,
             })
         }),
@@ -523,7 +523,7 @@ fn child_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         3 => (child, told).prop_map(|(child, (reports_jwt_keys, jwt_key_ids, x509_key_ids, retired_x509_key_ids))| {
             let child = Some(child);
-            Command::NoteChild(NoteChild { child, reports_jwt_keys, jwt_key_ids, x509_key_ids, retired_x509_key_ids })
+            Command::NoteChild(NoteChild { child, reports_jwt_keys, jwt_key_ids, x509_key_ids, retired_x509_key_ids, succession: None, })
         }),
         1 => prop::collection::vec(path(), 0..3)
             .prop_map(|unlisted| Command::PruneChildren(PruneChildren { unlisted })),

@@ -237,7 +237,6 @@ stored_revocations() {
     first; two_more
     host 1 web-1 ''
     stop web-1
-    sed -i '1i watch_revocations = true' web-1/agent.toml
     file="$(dirname web-1/*/agent.json)/revocations.pb"
     echo damaged >"$file"
     run_agent web-1

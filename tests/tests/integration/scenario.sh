@@ -19,6 +19,9 @@ stop() { kill "${PID[$1]}" 2>/dev/null || true; wait "${PID[$1]}" || true; unset
 prints() { "${@:2}" >out 2>&1 && grep -qE -- "$1" out && return; cat out; return 1; }
 refuses() { ! "${@:2}" >out 2>&1 && grep -qE -- "$1" out && return; cat out; return 1; }
 lacks() { "${@:2}" >out 2>&1 && ! grep -E -- "$1" out; }
+fails() { ! "$@"; }
+# A new audience needs a signature of a server.
+is_signed_for() { chancery-agent api fetch jwt -audience "a$RANDOM$RANDOM" -timeout 5s -socketPath "$1/public/api.sock" >/dev/null; }
 run_agent() { chancery-agent run -config "$1/agent.toml" >>"$1.log" 2>&1 & PID[$1]=$!; }
 roots() { [ "$(at "$1" bundle show | grep -c BEGIN)" = "$2" ]; }
 has_voters() { [ "$(at "$1" cluster members -output json | grep -oE '"role": ?"(voter|leader)"' | wc -l)" = 3 ]; }

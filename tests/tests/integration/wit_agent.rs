@@ -25,8 +25,7 @@ use serde_json::Value;
 use tonic::{Code, Request, Streaming};
 
 const SERVER: &str = "[issuance]\nenable_wit_svids = true\n";
-const AGENT: &str =
-    "enable_wit_svids = true\nenable_proof_tokens = true\nwatch_revocations = true\n";
+const AGENT: &str = "enable_wit_svids = true\nenable_proof_tokens = true\n";
 const ID: &str = "spiffe://example.org/a";
 const URL: &str = "https://tool.example.org/search";
 
@@ -105,7 +104,6 @@ async fn fetch_with_features_disabled_names_the_setting() -> anyhow::Result<()> 
         (&host, &wpt, "issuance.enable_wit_svids"),
         (&plain, "api fetch wit -timeout 30s", "set enable_wit_svids"),
         (&plain, &wpt, "set enable_proof_tokens"),
-        (&plain, "api watch revocations", "set watch_revocations"),
     ] {
         let args: Vec<_> = command.split(' ').collect();
         let output = host.command(&args)?.output()?;

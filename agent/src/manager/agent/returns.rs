@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use chancery_api::chancery::returns::v1::GetWindowRequest;
-use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
 use chancery_base::backoff::Backoff;
 use chancery_base::{environment, lock};
 use chancery_client::attest::{self as protocol, last_svid};
 use chancery_client::credentials::{KeyAndCsr, Svid};
+use chancery_client::lasting_key::{self, LastingKey};
 use chancery_client::locks::is_host_locked;
+use chancery_client::state::Keys;
 use chancery_client::tls::is_stranger;
 use tokio::time::Instant;
 use tonic::Code;
@@ -68,13 +68,16 @@ impl Agent {
         if self.state().reattestable {
             return true;
         }
-        let call = self.call(|channel| async {
-            ReturnsClient::new(channel)
-                .get_window(GetWindowRequest {})
-                .await
-        });
+        let svid = self.svid();
+        // A key manager is meant to keep all keys off the disk.
+        let store =
+            Some(&self.store).filter(|_| self.config.keys == Keys::Disk && !svid.key.is_empty());
+        let call = lasting_key::read_window(&self.servers, store, &svid.id);
         let seconds = match tokio::time::timeout(WINDOW_TIMEOUT, call).await {
-            Ok(Ok(window)) => window.get_ref().seconds,
+            Ok(Ok(seconds)) => {
+                self.note_known_server();
+                seconds
+            }
             // A SPIRE server.
             Ok(Err(status)) if status.code() == Code::Unimplemented => 0,
             _ => return false,
@@ -99,7 +102,14 @@ impl Agent {
             .as_nobody(Some(trust))
             .map_err(AgentError::from)?;
         let last = self.certified_key().map_err(AgentError::from)?;
-        let returned = last_svid::attest(&servers, last, key, &self.config.trust_domain).await;
+        let store = self.store.clone();
+        let lasting = tokio::time::timeout(
+            WINDOW_TIMEOUT,
+            tokio::task::spawn_blocking(move || LastingKey::load(&store)),
+        );
+        let lasting = lasting.await.ok().and_then(Result::ok).flatten();
+        let returned =
+            last_svid::attest(&servers, last, lasting, key, &self.config.trust_domain).await;
         let is_refused = returned.as_ref().is_err_and(last_svid::is_refusal);
         match returned {
             Ok(returned) => {

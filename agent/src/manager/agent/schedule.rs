@@ -106,6 +106,9 @@ impl Agent {
                     renew_at = now;
                 }
             }
+            if self.must_renew.load(Ordering::Relaxed) {
+                renew_at = now;
+            }
             let need = match arrival {
                 _ if may_have_expired || self.doubts.is_unusable() => Need::Return,
                 Some(arrival) if !is_tainted && !arrival.is_overdue() => Need::Routine,

@@ -135,7 +135,12 @@ fn start(host: &Host) -> (Server, Authority) {
         ..Settings::default()
     };
     let renewer = WitRenewer { sign, max: 10 };
-    let server = Server::start_with(settings, Demand::default(), Some(renewer), None);
+    let server = Server::start_with(
+        settings,
+        Demand::default(),
+        Some(renewer),
+        Default::default(),
+    );
     server.publish(host);
     (server, authority)
 }

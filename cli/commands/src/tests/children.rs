@@ -33,6 +33,7 @@ fn children() -> ListChildrenResponse {
         has_entry: true,
         lacks_root: false,
         reports: Vec::new(),
+        standing: String::new(),
     };
     let server = Child {
         spiffe_id: "spiffe://example.org/spire".into(),

@@ -1,21 +1,23 @@
 //! `status`.
 
-use chancery_api::spire::api::server::agent::v1::CountAgentsResponse;
-use chancery_api::spire::api::server::entry::v1::CountEntriesResponse;
+use chancery_api::chancery::host::v1::CountHostsResponse;
 
-use super::{COUNT, refused};
+use super::refused;
 use crate::testing::{Answer, FakeServer, cluster_status};
 
+const COUNT: &str = "/chancery.host.v1.Hosts/CountHosts";
 const STATUS: &str = "/chancery.cluster.v1.Cluster/Status";
 
 fn with_counts(status: Answer) -> FakeServer {
     FakeServer::start([
         status,
         Answer::ok(
-            "/spire.api.server.agent.v1.Agent/CountAgents",
-            &CountAgentsResponse { count: 4 },
+            COUNT,
+            &CountHostsResponse {
+                hosts: 4,
+                entries: 9,
+            },
         ),
-        Answer::ok(COUNT, &CountEntriesResponse { count: 9 }),
     ])
 }
 

@@ -8,6 +8,8 @@ use chancery_admin_client::host::Host;
 use chancery_admin_client::pages::Pages;
 use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_admin_client::{input, output, text};
+use chancery_api::chancery::host::v1::hosts_client::HostsClient;
+use chancery_api::chancery::host::v1::{ConfirmGroupRequest, RemoveHostRequest};
 use chancery_api::chancery::inspect::v1 as api;
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use chancery_base::printable;
@@ -41,6 +43,27 @@ pub(crate) enum Verb {
     Show {
         /// Its name in `host list`, or the SPIFFE ID of its agent
         name: String,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Lets several hosts have a name that is in use, and so the same identities
+    #[command(after_help = "Example:\n  chancery host group workers")]
+    Group {
+        /// The name
+        name: String,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Removes a host or a group, with its invitations and the entries that only it can use
+    #[command(
+        after_help = "Examples:\n  chancery host remove web-1\n  chancery host remove workers@3fa9c1d2 -yes\n\n\
+        It shows them first, and asks. For a stolen host, run `chancery lock -host` before."
+    )]
+    Remove {
+        /// Its name in `host list`, the name of a group, or the SPIFFE ID of its agent
+        name: String,
+        #[command(flatten)]
+        consent: super::removal::Consent,
         #[command(flatten)]
         common: Common,
     },
@@ -100,6 +123,37 @@ impl Verb {
             Self::List(verb) => {
                 Session::run(&verb.common, host, async |session| verb.run(session).await)
             }
+            Self::Group { name, common } => Session::run(common, host, async |session| {
+                let mut client = HostsClient::new(session.channel().await?);
+                let call =
+                    client.confirm_group(request(ConfirmGroupRequest { name: name.clone() }));
+                let group = session.call(call).await.map_err(plain)?;
+                session.print("chancery.host.v1.ConfirmGroupResponse", &group, || {
+                    let hosts = text::count(
+                        usize::try_from(group.hosts).unwrap_or(usize::MAX),
+                        "host",
+                        "hosts",
+                    );
+                    Ok(format!("{} is a group with {hosts}.\n", printable(name)))
+                })
+            }),
+            Self::Remove {
+                name,
+                consent,
+                common,
+            } => Session::run(common, host, async |session| {
+                let client = HostsClient::new(session.channel().await?)
+                    .max_decoding_message_size(ANSWER_BYTES_MAX);
+                let remove = |dry_run| {
+                    let (mut client, name) = (client.clone(), name.clone());
+                    async move {
+                        client
+                            .remove_host(request(RemoveHostRequest { name, dry_run }))
+                            .await
+                    }
+                };
+                consent.run(session, "Removed:", remove).await
+            }),
             Self::Show { name, common } => {
                 Session::run(common, host, async |session| show(session, name).await)
             }
@@ -293,7 +347,7 @@ fn json(host: &api::Host, now: i64) -> Json<'_> {
 }
 
 /// Errors that need no status code.
-fn plain(error: CliError) -> CliError {
+pub(super) fn plain(error: CliError) -> CliError {
     match &error {
         CliError::Refused(status)
             if matches!(status.code(), Code::NotFound | Code::FailedPrecondition) =>

@@ -32,12 +32,15 @@ pub(crate) enum Verb {
         /// Node ID of the server that the new one replaces
         #[arg(long, value_name = "ID", conflicts_with = "count")]
         replaces: Option<u64>,
+        /// Also replaces a server that is running
+        #[arg(long, requires = "replaces")]
+        force: bool,
         #[command(flatten)]
         new: New,
     },
     /// Invites a host with workloads
     #[command(
-        after_help = "Examples:\n  chancery invite host web-1\n  chancery invite host payments/workers -count 20"
+        after_help = "Examples:\n  chancery invite host web-1\n  chancery invite host web-1 -replaces\n  chancery invite host payments/workers -count 20"
     )]
     Host {
         /// Path of the SPIFFE ID that entries name as their parent
@@ -46,6 +49,9 @@ pub(crate) enum Verb {
         /// Number of hosts; NAME is then their group, and each gets a name like NAME@3fa9c1d2
         #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
         count: u32,
+        /// The new machine replaces the host with this name, which is evicted when the new one has joined
+        #[arg(long, conflicts_with = "count")]
+        replaces: bool,
         #[command(flatten)]
         new: New,
     },
@@ -58,6 +64,9 @@ pub(crate) enum Verb {
         /// Number of its servers that may attach within a day
         #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=16))]
         count: u32,
+        /// The new cluster replaces the department's present one, which is retired when the new one attaches
+        #[arg(long)]
+        replaces: bool,
         #[command(flatten)]
         new: New,
     },
@@ -81,7 +90,7 @@ pub(crate) enum Verb {
         #[command(flatten)]
         new: New,
     },
-    /// Lists the invitations, join tokens and node tokens that can still be used
+    /// Lists the invitations, join tokens, enrolments and node tokens that can still be used
     #[command(after_help = "Example:\n  chancery invite list")]
     List {
         #[command(flatten)]
@@ -90,7 +99,7 @@ pub(crate) enum Verb {
     /// Shows an invitation or a token, without its secret
     #[command(after_help = "Example:\n  chancery invite show 4f1c9a07d2b35e68")]
     Show(Named),
-    /// Revokes an invitation, a join token or a node token
+    /// Revokes an invitation, a join token, an enrolment or a node token
     #[command(after_help = "Example:\n  chancery invite revoke 4f1c9a07d2b35e68")]
     Revoke {
         /// Its ID, from `chancery invite list`
@@ -111,6 +120,8 @@ pub(crate) struct New {
     address: Vec<HostPort>,
     #[command(flatten)]
     common: Common,
+    #[arg(skip)]
+    force: bool,
 }
 
 impl Verb {
@@ -125,16 +136,39 @@ impl Verb {
             Self::Server {
                 count,
                 replaces,
+                force,
                 new,
-            } => new.run(
+            } => New { force, ..new }.run(
                 api::CreateInvitationRequest {
                     replaces: replaces.unwrap_or(0),
                     ..of("server", String::new(), count)
                 },
                 host,
             ),
-            Self::Host { name, count, new } => new.run(of("host", name, count), host),
-            Self::Department { name, count, new } => new.run(of("department", name, count), host),
+            Self::Host {
+                name,
+                count,
+                replaces,
+                new,
+            } => new.run(
+                api::CreateInvitationRequest {
+                    replaces_name: replaces,
+                    ..of("host", name, count)
+                },
+                host,
+            ),
+            Self::Department {
+                name,
+                count,
+                replaces,
+                new,
+            } => new.run(
+                api::CreateInvitationRequest {
+                    replaces_name: replaces,
+                    ..of("department", name, count)
+                },
+                host,
+            ),
             Self::Admin {
                 name,
                 role,
@@ -184,8 +218,8 @@ impl New {
             if message.kind == "department" {
                 ensure_department(session, &message.name).await?;
             }
-            if message.replaces != 0 {
-                warn_if_running(session, message.replaces).await?;
+            if message.replaces != 0 && !self.force {
+                refuse_if_running(session, message.replaces).await?;
             }
             let mut client = InvitationsClient::new(session.channel().await?);
             let created = session
@@ -236,7 +270,7 @@ fn instructions(invitation: &api::Invitation) -> String {
 }
 
 /// With a mistyped ID, the new server would remove a healthy one.
-async fn warn_if_running(session: &mut Session<'_, '_>, id: u64) -> Result<(), CliError> {
+async fn refuse_if_running(session: &mut Session<'_, '_>, id: u64) -> Result<(), CliError> {
     let mut client = ClusterClient::new(session.channel().await?);
     // The invitation reports the same failure.
     let Ok(status) = session
@@ -255,11 +289,11 @@ async fn warn_if_running(session: &mut Session<'_, '_>, id: u64) -> Result<(), C
         .filter(|member| !member.reachable)
         .map(|member| format!(" Node {} is unreachable; did you mean that one?", member.id))
         .collect();
-    let warning = format!(
-        "node {id} ({}) is running, and will be removed when the new server joins.{lost}",
-        running.api
-    );
-    session.err(&format!("warning: {}\n", printable(&warning)))
+    Err(CliError::Message(format!(
+        "node {id} ({}) is running, and would be removed when the new server joins.{} To replace it all the same, add -force",
+        printable(&running.api),
+        printable(&lost)
+    )))
 }
 
 async fn ensure_department(session: &mut Session<'_, '_>, name: &str) -> Result<(), CliError> {

@@ -27,6 +27,7 @@ pub(crate) mod man;
 pub(crate) mod migrate;
 pub(crate) mod mint;
 pub(crate) mod oidc;
+mod removal;
 pub(crate) mod role;
 pub(crate) mod rotate;
 pub(crate) mod server;

@@ -37,6 +37,9 @@ pub(crate) struct Rotate {
     /// Confirms that the server with this node ID, which has joined or moved in the last week, is yours; may be repeated
     #[arg(long = "confirmServer", value_name = "NODE", requires = "compromised")]
     confirmed_servers: Vec<u64>,
+    /// Confirms that the PIN of the HSM has changed since `lock -server`
+    #[arg(long = "pinChanged", requires = "compromised")]
+    pin_changed: bool,
     /// Also revokes the JWT and WIT keys that the downstream server with this SPIFFE ID has published; may be repeated
     #[arg(long = "downstream", value_name = "ID", requires = "compromised")]
     downstream_ids: Vec<String>,
@@ -97,6 +100,7 @@ impl Rotate {
                 force_after_seconds: self
                     .force
                     .then(|| u32::try_from(wait.as_secs()).unwrap_or(u32::MAX)),
+                pin_changed: self.pin_changed,
                 confirmed_servers: self.confirm(session, &plan.unconfirmed_servers)?,
             };
             let started = session.call(client.start(request(start))).await?;
@@ -114,7 +118,7 @@ impl Rotate {
             let progress =
                 watch::until_end(session, client, started, &plan.published, limit).await?;
             input::warn(&plan.warnings, session.host())?;
-            self.report(session, &progress, &command)
+            report(session, &progress, &command, self.force)
         })
     }
 
@@ -160,72 +164,100 @@ impl Rotate {
         );
         format!("chancery rotate{modes} -resume {}", shell_word(id))
     }
+}
 
-    fn report(
-        &self,
-        session: &mut Session<'_, '_>,
-        progress: &api::Progress,
-        command: &str,
-    ) -> Result<(), CliError> {
-        let is_done = progress.end == "done";
-        let (done, left): (Vec<_>, Vec<_>) =
-            progress.kinds.iter().partition(|kind| kind.stage == "done");
-        let missing = |kind: &&api::KindProgress| {
-            Vec::from_iter(
-                kind.missing
-                    .iter()
-                    .map(|text| line(&kind.kind, text).trim_end().to_owned()),
-            )
-        };
-        input::warn(
-            &Vec::from_iter(done.iter().flat_map(missing)),
-            session.host(),
-        )?;
-        let each = progress.kinds.iter().map(|kind| {
+/// Watches the rotation that `lock -server` has caused.
+pub(super) async fn watch_after_theft(
+    session: &mut Session<'_, '_>,
+    is_forced: bool,
+) -> Result<(), CliError> {
+    let mut client = RotationClient::new(session.channel().await?);
+    let begun = session
+        .call(client.get_progress(request(api::GetProgressRequest {})))
+        .await?;
+    let command = format!(
+        "chancery rotate -compromised -resume {}{}",
+        shell_word(&begun.id),
+        session.flags()
+    );
+    session.err(&format!(
+        "The rotation continues if this command ends. To watch it again: {command}\n"
+    ))?;
+    let progress = watch::until_end(
+        session,
+        client,
+        begun,
+        &[],
+        DEFAULT_WAIT + FORCED_TIME * u32::from(is_forced),
+    )
+    .await?;
+    report(session, &progress, &command, is_forced)
+}
+
+fn report(
+    session: &mut Session<'_, '_>,
+    progress: &api::Progress,
+    command: &str,
+    is_forced: bool,
+) -> Result<(), CliError> {
+    let is_done = progress.end == "done";
+    let (done, left): (Vec<_>, Vec<_>) =
+        progress.kinds.iter().partition(|kind| kind.stage == "done");
+    let missing = |kind: &&api::KindProgress| {
+        Vec::from_iter(
+            kind.missing
+                .iter()
+                .map(|text| line(&kind.kind, text).trim_end().to_owned()),
+        )
+    };
+    input::warn(
+        &Vec::from_iter(done.iter().flat_map(missing)),
+        session.host(),
+    )?;
+    let each = progress.kinds.iter().map(|kind| {
             json!({"kind": kind.kind, "replaced": kind.replaced, "stage": kind.stage, "missing": kind.missing})
         });
-        let result = |kind: &api::KindProgress| match progress.retires {
-            // What is left of a key that an upstream CA has certified is in the warning.
-            true if kind.steps.iter().all(|step| !step.starts_with("revoked"))
-                && !kind.missing.is_empty() =>
-            {
-                "done; the old keys no longer sign"
-            }
-            true => "done; the old keys are revoked",
-            false => "done; the old keys stay trusted until they expire",
-        };
-        session.print_struct(
-            &json!({"id": progress.id, "done": is_done, "kinds": Vec::from_iter(each)}),
-            || {
-                done.iter()
-                    .map(|kind| line(&kind.kind, result(kind)))
-                    .collect()
-            },
-        )?;
-        if is_done {
-            return Ok(());
+    let result = |kind: &api::KindProgress| match progress.retires {
+        // What is left of a key that an upstream CA has certified is in the warning.
+        true if kind.steps.iter().all(|step| !step.starts_with("revoked"))
+            && !kind.missing.is_empty() =>
+        {
+            "done; the old keys no longer sign"
         }
-        let mut lines = vec![match &*progress.reason {
-            "compromised" => "the stolen key may still be trusted".to_owned(),
-            "file-keys" => "keys from files are still trusted".to_owned(),
-            _ => "the rotation has not finished".to_owned(),
-        }];
-        lines.extend(
-            left.iter()
-                .flat_map(missing)
-                .map(|line| format!("  {line}")),
-        );
-        lines.push(format!("It continues by itself. To watch it:\n  {command}"));
-        if !self.force && left.iter().any(|kind| kind.stage != "blocked") {
-            let wait = if left.iter().all(|kind| kind.stage == "replacing") {
-                " -wait 15s"
-            } else {
-                ""
-            };
-            lines.push(format!("To continue without those who are missing, whose connections may then fail:\n  {command} -force{wait}"));
-        }
-        Err(CliError::Message(lines.join("\n")))
+        true => "done; the old keys are revoked",
+        false => "done; the old keys stay trusted until they expire",
+    };
+    session.print_struct(
+        &json!({"id": progress.id, "done": is_done, "kinds": Vec::from_iter(each)}),
+        || {
+            done.iter()
+                .map(|kind| line(&kind.kind, result(kind)))
+                .collect()
+        },
+    )?;
+    if is_done {
+        return Ok(());
     }
+    let mut lines = vec![match &*progress.reason {
+        "compromised" => "the stolen key may still be trusted".to_owned(),
+        "file-keys" => "keys from files are still trusted".to_owned(),
+        _ => "the rotation has not finished".to_owned(),
+    }];
+    lines.extend(
+        left.iter()
+            .flat_map(missing)
+            .map(|line| format!("  {line}")),
+    );
+    lines.push(format!("It continues by itself. To watch it:\n  {command}"));
+    if !is_forced && left.iter().any(|kind| kind.stage != "blocked") {
+        let wait = if left.iter().all(|kind| kind.stage == "replacing") {
+            " -wait 15s"
+        } else {
+            ""
+        };
+        lines.push(format!("To continue without those who are missing, whose connections may then fail:\n  {command} -force{wait}"));
+    }
+    Err(CliError::Message(lines.join("\n")))
 }
 
 fn is_own(session: &mut Session<'_, '_>, server: &api::Server) -> Result<bool, CliError> {

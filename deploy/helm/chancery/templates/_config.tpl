@@ -50,7 +50,7 @@ api:
   external_address: {{ quote . }}
   {{- end }}
 {{- if .Values.department.existingSecret }}
-upstream: {enrolment_file: /run/secrets/enrolment/enrolment.json}
+upstream: {enrolment_file: /run/secrets/enrolment/enrolment.json{{ with .Values.department.prefix }}, department_prefix: {{ quote . }}{{ end }}}
 {{- end }}
 peer:
   address: "0.0.0.0:8082"

@@ -1,19 +1,22 @@
 //! The return of an agent whose SVID has expired: it proves that it has the key of that SVID.
 //!
 //! The payload is the SVID's chain in PEM, and the challenge is random. The signature also covers the
-//! new CSR, so a server that relays it cannot get an SVID for a key of its own.
+//! new CSR, so a server that relays it cannot get an SVID for a key of its own. A [`LastingKey`] follows the
+//! chain as a public key, and answers a second challenge.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use chancery_identity::bundle::pem_certificate;
+use chancery_identity::bundle::{pem, pem_certificate};
 use chancery_identity::id::TrustDomain;
+use chancery_identity::key::PublicKey;
 use rustls::SignatureScheme;
 use rustls::sign::CertifiedKey;
 use tonic::Code;
 
 use super::{AttestError, Attested, AttestorError, NodeAttestor, Proof, Session};
 use crate::credentials::KeyAndCsr;
+use crate::lasting_key::LastingKey;
 use crate::servers::Servers;
 
 /// The attestation type.
@@ -27,6 +30,16 @@ pub fn message(nonce: &Nonce, csr: &[u8]) -> Vec<u8> {
     [b"chancery agent return v1\0", &nonce[..], csr].concat()
 }
 
+/// The label of the lasting key in the payload.
+const PUBLIC_KEY: &str = "PUBLIC KEY";
+
+/// The lasting key in a payload, if it has a valid one.
+pub fn lasting_key_in(payload: &[u8]) -> Option<PublicKey> {
+    let blocks = chancery_identity::pem::blocks(payload).ok()?;
+    let block = blocks.iter().find(|block| block.label() == PUBLIC_KEY)?;
+    PublicKey::from_spki_der(&block.decode().ok()?).ok()
+}
+
 /// As [`super::attest`], with the `last` SVID as the proof.
 ///
 /// # Errors
@@ -34,13 +47,14 @@ pub fn message(nonce: &Nonce, csr: &[u8]) -> Vec<u8> {
 pub async fn attest(
     servers: &Servers,
     last: Arc<CertifiedKey>,
+    lasting: Option<LastingKey>,
     requested: KeyAndCsr,
     trust_domain: &TrustDomain,
 ) -> Result<Attested, AttestError> {
     let csr = requested.csr.clone();
     super::attest(
         servers,
-        &Proof::Attestor(Box::new(LastSvid { last, csr })),
+        &Proof::Attestor(Box::new(LastSvid { last, lasting, csr })),
         requested,
         trust_domain,
     )
@@ -54,7 +68,13 @@ pub fn is_refusal(error: &AttestError) -> bool {
 
 struct LastSvid {
     last: Arc<CertifiedKey>,
+    lasting: Option<LastingKey>,
     csr: Vec<u8>,
+}
+
+struct Challenges<'a> {
+    proof: &'a LastSvid,
+    is_first_answered: bool,
 }
 
 #[async_trait]
@@ -69,22 +89,36 @@ impl NodeAttestor for LastSvid {
             .cert
             .iter()
             .map(|der| pem_certificate(der))
+            .chain(self.lasting.iter().map(|key| pem(PUBLIC_KEY, &key.public)))
             .collect();
-        Ok((chain.into_bytes(), Box::new(self)))
+        Ok((
+            chain.into_bytes(),
+            Box::new(Challenges {
+                proof: self,
+                is_first_answered: false,
+            }),
+        ))
     }
 }
 
 #[async_trait]
-impl Session for &LastSvid {
+impl Session for Challenges<'_> {
     async fn answer(&mut self, challenge: &[u8]) -> Result<Vec<u8>, AttestorError> {
         let nonce = challenge
             .try_into()
             .map_err(|e| AttestorError::of("the server's challenge is invalid", e))?;
-        self.last
-            .key
+        let LastSvid { last, lasting, csr } = self.proof;
+        if std::mem::replace(&mut self.is_first_answered, true)
+            && let Some(key) = lasting
+        {
+            return key
+                .sign(&message(nonce, csr))
+                .map_err(|e| AttestorError::of("the lasting key did not sign", e));
+        }
+        last.key
             .choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256])
             .ok_or_else(|| AttestorError("the key of the last SVID is not a P-256 key".into()))?
-            .sign(&message(nonce, &self.csr))
+            .sign(&message(nonce, csr))
             .map_err(|e| AttestorError::of("the key of the last SVID did not sign", e))
     }
 }

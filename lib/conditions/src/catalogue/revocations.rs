@@ -1,9 +1,9 @@
-//! Conditions of an agent that watches the revocations of swarms.
+//! Conditions of an agent about the revocations of swarms.
 
 kinds! {
     REVOCATIONS_NOT_RECEIVED: "revocations_not_received", Warning,
-        meaning: "The agent has `watch_revocations`, but receives no revocations from the cluster.",
-        remedy: "Check that the agent reaches a server with a quorum. If it is SPIRE's server, which sends no revocations, unset `watch_revocations`.",
+        meaning: "The agent receives no revocations of AI agents from the cluster.",
+        remedy: "Check that the agent reaches a server with a quorum.",
         runbook: "reference/agent-integrations.md#revocations";
     REVOCATIONS_DROPPED: "revocations_dropped", Critical,
         meaning: "The agent has dropped revocations, because they were invalid or too many.",

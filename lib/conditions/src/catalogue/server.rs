@@ -25,6 +25,22 @@ kinds! {
         meaning: "Hosts run a `chancery-agent` that is more than one release older than the server. They still get SVIDs, but some features may not work.",
         remedy: "Upgrade `chancery-agent` on these hosts. `chancery host list -outdated` lists all hosts with an older version.",
         runbook: "reference/releases.md#what-stays-compatible";
+    HOSTS_SHARE_NAME: "hosts_share_name", Warning,
+        meaning: "Several hosts have the same name, and so the same identities, but nobody has asked for a group. Releases before 0.6.0 allowed that.",
+        remedy: "If all of them are yours and in use, run `chancery host group NAME`. Otherwise run `chancery host remove` for the others.",
+        runbook: "guides/hosts.md#groups";
+    HOST_KEY_COPIED: "host_key_copied", Critical,
+        meaning: "A machine has presented the lasting key of a host that has renewed its SVID since. So a second machine has a copy of the host's disk, or the disk was set back.",
+        remedy: "Find out which machine that is. If it is not yours, run `chancery lock -host NAME`: either of the two may be the thief's.",
+        runbook: "runbooks/a-stolen-host.md";
+    STOLEN_SERVER: "stolen_server", Critical,
+        meaning: "`lock -server` has shut out a server, but its keys are still trusted, because the rotation has to wait.",
+        remedy: "Do what the cause says. The rotation then begins.",
+        runbook: "runbooks/a-stolen-host.md#a-server";
+    DEPARTMENT_CLUSTER_CONTESTED: "department_cluster_contested", Critical,
+        meaning: "Two clusters report as the same department. Only one of them gets CA certificates.",
+        remedy: "Run `chancery cluster retire-child ID` for the wrong one. If a thief may have recovered a copy, also run `chancery lock -server` for the stolen server.",
+        runbook: "runbooks/downstream-clusters.md#two-clusters-in-one-department";
     HOSTS_VANISHED: "hosts_vanished", Warning,
         meaning: "Most hosts that were online have lost contact within two minutes, without shutting down.",
         remedy: "Check the network to the agent port, and the agent's log on one of the hosts. `chancery host list -offline` lists them.",

@@ -108,6 +108,7 @@ impl Permit {
             sign_in: member.sign_in.map(|s| s.row_key()).unwrap_or_default(),
             spiffe_id: id.map(SpiffeId::to_string).unwrap_or_default(),
             admin_paths,
+            person: None,
         }));
         permit.rights = Some((member.rights, need.sight()));
         permit

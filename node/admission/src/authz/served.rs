@@ -3,13 +3,14 @@
 use chancery_api::METHODS;
 
 /// Path prefixes of the implemented services.
-const SERVICES: [&str; 29] = [
+const SERVICES: [&str; 30] = [
     "/chancery.access.v1.",
     "/chancery.audit.v1.Audit/",
     "/chancery.backup.v1.Backup/",
     "/chancery.cluster.v1.",
     "/chancery.department.v1.",
     "/chancery.federation.v1.Federation/",
+    "/chancery.host.v1.",
     "/chancery.inspect.v1.Inspect/",
     "/chancery.invite.v1.",
     "/chancery.keys.v1.",

@@ -90,6 +90,13 @@ impl Describer {
             Table::Revocations => of("revocation", row, |r| self.revocation(r)),
             Table::Departments => of("department", row, |d| department(&self.root, d)),
             Table::Estate => of("estate", row, |found| estate(&self.root, found)),
+            Table::HostGroups => of(
+                "host_group",
+                row,
+                |group: chancery_raft_store::model::HostGroup| {
+                    (group.path.clone(), json!({"name": group.path}))
+                },
+            ),
             Table::Rotations => of("rotation", row, rotation),
             Table::Bindings => of("role_binding", row, binding),
             Table::SignIns => of("sign_in", row, sign_in),
@@ -382,6 +389,9 @@ fn lock(lock: Lock) -> Named {
         value["refuse_before"] = lock.refuse_before.into();
         value["repeat_at"] = lock.repeat_at.into();
     }
+    if lock.credentials_until > 0 {
+        value["credentials_until"] = lock.credentials_until.into();
+    }
     if let Some(cutoff) = lock.postponed_cutoff {
         value["postponed_cutoff"] = cutoff.into();
     }
@@ -435,6 +445,9 @@ fn rotation(all: Rotations) -> Named {
     let exposed = all.removed.iter().filter(|server| server.keys_up_to > 0);
     let mut value =
         json!({"removed_servers_with_keys": Vec::from_iter(exposed.map(|server| server.node_id))});
+    if let Some(owed) = &all.owed {
+        value["stolen"] = json!({"node_ids": owed.node_ids, "agents": owed.agent_paths, "awaits_pin": owed.awaits_pin});
+    }
     if let Some(last) = &all.last {
         value["last"] = json!({
             "number": last.sequence,

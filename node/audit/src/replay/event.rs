@@ -116,6 +116,7 @@ impl ChangeEvent {
             refuse_before: self.number("refuse_before"),
             enforce_at: 0,
             repeat_at: self.number("repeat_at"),
+            credentials_until: self.number("credentials_until"),
             origin_ms: None,
             postponed_cutoff: self.values()["postponed_cutoff"].as_i64(),
             closed: self.texts("closed").filter_map(Origin::parse).collect(),

@@ -39,6 +39,16 @@ fn prove(plan: &Plan, connection: &PeerConnection, presented: &[u8]) -> Result<V
     Ok(proof(&plan.secret, Role::Server, connection).to_vec())
 }
 
+impl Plan {
+    /// By this the state remembers a stolen secret. Empty without a secret.
+    pub fn secret_sha256(&self) -> Vec<u8> {
+        match self.secret.is_empty() {
+            true => Vec::new(),
+            false => NodeToken::sha256(&[b"chancery cluster secret\0", &self.secret[..]].concat()),
+        }
+    }
+}
+
 /// Answers while this node has no identity, or stands by for a recovery.
 pub(super) struct NonMember {
     pub(super) plan: Plan,
@@ -137,6 +147,27 @@ impl Admission {
         Err(Status::unavailable(format!(
             "the cluster cannot call the joining node at {address} ({why}); correct its peer.advertise, DNS or the firewall"
         )))
+    }
+
+    /// Refuses joins by a secret that a stolen server knew.
+    async fn check_secret(&self) -> Result<(), Status> {
+        let is_founded = self.consensus.registry().read().cluster().is_founded();
+        if is_founded {
+            let passed = self.barriers.pass(ADMIT_LIMIT).await;
+            passed.map_err(|e| Status::unavailable(e.to_string()))?;
+        }
+        let state = self.consensus.registry().read();
+        match state
+            .rotations()
+            .stolen_secrets
+            .contains(&self.plan.secret_sha256())
+        {
+            true => Err(Status::permission_denied(
+                "a stolen server knew the cluster secret, so no server joins by it; replace the file of cluster.secret_file \
+                 on all servers and restart them, or use `chancery invite server`",
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Checks a token before it is written to the log: anybody who reaches the port can send one,
@@ -239,6 +270,8 @@ impl Bootstrap for Admission {
         let asked = request.into_inner();
         if by_token {
             self.check_token(&connection, &asked.token).await?;
+        } else {
+            self.check_secret().await?;
         }
         check_words(&asked)?;
         if asked.trust_domain != self.plan.trust_domain {

@@ -1,9 +1,10 @@
-//! The conditions `hosts_refused`, `hosts_vanished` and `agents_too_old`.
+//! The conditions `hosts_refused`, `hosts_share_name`, `hosts_vanished` and `agents_too_old`.
 //!
 //! A host may call any node, so each node asks all members for their contacts before it reports one
 //! as refused or vanished.
 
 mod refused;
+mod shared_names;
 pub(crate) mod too_old;
 mod vanished;
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 use chancery_api::chancery::inspect::v1::{Contact, GetOwnReportRequest};
 use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
-use chancery_conditions::catalogue::server::{HOSTS_REFUSED, HOSTS_VANISHED};
+use chancery_conditions::catalogue::server::{HOSTS_REFUSED, HOSTS_SHARE_NAME, HOSTS_VANISHED};
 use chancery_raft_store::Directory;
 
 pub use self::refused::RefusedHosts;
@@ -35,10 +36,11 @@ type Latest = BTreeMap<u64, Contact>;
 /// Never returns.
 pub(crate) async fn watch(state: &StateHandle, reports: &Reports) {
     let refused = reports.contacts().refused();
-    let mut fleet = Fleet::default();
+    let (mut fleet, mut shared_names) = (Fleet::default(), shared_names::SharedNames::default());
     let mut ticks = environment::ticks(&**state.consensus().clock(), Duration::from_secs(ROUND));
     loop {
         ticks.tick().await;
+        HOSTS_SHARE_NAME.set("", shared_names.update(state).await);
         // Without a quorum agents have no streams, and this node may be the one that is cut off.
         if state.consensus().confirmed_leader().is_none() {
             continue;

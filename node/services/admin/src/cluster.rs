@@ -259,6 +259,7 @@ impl Cluster for ClusterService {
                 replaces,
                 invited_on: 0,
                 running_end_ms: 0,
+                creator: None,
             }),
             ttl,
         };

@@ -1,5 +1,8 @@
 //! `chancery.department.v1.Departments`: administration of departments.
 
+mod retire;
+
+use chancery_api::chancery::host::v1::Removal;
 use std::time::Duration;
 
 use chancery_admission::call::permit;
@@ -115,6 +118,28 @@ impl DepartmentsService {
         .map(drop)
     }
 
+    /// Returns the IDs of the department's clusters that have not reported its suspension in time.
+    async fn wait_for_suspension(&self, name: &str) -> Vec<String> {
+        let limit = Instant::now() + CLUSTERS_WAIT;
+        loop {
+            let usage = {
+                let directory = self.state.local();
+                let department = directory.departments().get(name);
+                department.and_then(|department| self.message(&directory, department, false).usage)
+            };
+            let running = usage
+                .unwrap_or_default()
+                .clusters
+                .into_iter()
+                .filter(|cluster| !cluster.suspended);
+            let running = Vec::from_iter(running.map(|cluster| cluster.cluster_id));
+            if running.is_empty() || limit <= Instant::now() {
+                return running;
+            }
+            tokio::time::sleep(CLUSTERS_INTERVAL).await;
+        }
+    }
+
     fn warn_of_keys<T>(
         &self,
         response: Response<T>,
@@ -207,25 +232,13 @@ impl Departments for DepartmentsService {
 
     async fn suspend_department(&self, request: Request<api::DepartmentName>) -> Answer {
         self.act(&request, Command::SuspendDepartment).await?;
-        let (name, limit) = (&request.get_ref().name, Instant::now() + CLUSTERS_WAIT);
-        let metadata = propagation::wait(&self.state, Response::new(()))
-            .await
-            .into_parts()
-            .0;
-        loop {
-            let mut response = self.read(&request, name)?;
-            let mut clusters = response
-                .get_ref()
-                .usage
-                .iter()
-                .flat_map(|usage| &usage.clusters);
-            if clusters.all(|cluster| cluster.suspended) || limit <= Instant::now() {
-                *response.metadata_mut() = metadata;
-                let department = self.state.local().departments().get(name).cloned();
-                return Ok(self.warn_of_keys(response, department.as_deref()));
-            }
-            tokio::time::sleep(CLUSTERS_INTERVAL).await;
-        }
+        let name = &request.get_ref().name;
+        let waited = propagation::wait(&self.state, Response::new(()));
+        let (waited, _) = tokio::join!(waited, self.wait_for_suspension(name));
+        let mut response = self.read(&request, name)?;
+        *response.metadata_mut() = waited.into_parts().0;
+        let department = self.state.local().departments().get(name).cloned();
+        Ok(self.warn_of_keys(response, department.as_deref()))
     }
 
     async fn resume_department(&self, request: Request<api::DepartmentName>) -> Answer {
@@ -244,6 +257,39 @@ impl Departments for DepartmentsService {
             .cloned();
         self.act(&request, Command::DeleteDepartment).await?;
         Ok(self.warn_of_keys(last?, department.as_deref()))
+    }
+
+    async fn retire_department(
+        &self,
+        request: Request<api::RetireDepartmentRequest>,
+    ) -> Result<Response<Removal>, Status> {
+        let (actor, name) = (permit(&request)?.actor(), &request.get_ref().name);
+        check_name(name)?;
+        self.state.ensure_latest().await?;
+        let plan = || {
+            let directory = self.state.local();
+            let department = directory
+                .departments()
+                .get(name)
+                .ok_or_else(|| refused(Refusal::NotFound, name))?;
+            Ok::<_, Status>(retire::plan(&directory, department, self.state.own_clock()))
+        };
+        if request.get_ref().dry_run {
+            return Ok(Response::new(plan()?.report));
+        }
+        // A cluster that is cut off keeps its last record, which must be one that stops it.
+        let named = || DepartmentName { name: name.clone() };
+        self.write(&request, name, Command::SuspendDepartment(named()))
+            .await?;
+        let unconfirmed = self.wait_for_suspension(name).await;
+        let mut removal = plan()?;
+        removal.carry_out(&self.state, actor).await?;
+        self.write(&request, name, Command::DeleteDepartment(named()))
+            .await?;
+        removal.report.notes.extend(unconfirmed.into_iter().map(|id| {
+            format!("Its cluster {id} has not confirmed that it has stopped. It issues SVIDs until you switch it off, or its CA expires.")
+        }));
+        Ok(propagation::wait(&self.state, Response::new(removal.report)).await)
     }
 
     async fn enrol_department(

@@ -421,8 +421,8 @@ impl Inspect for InspectService {
         let directory = self.state.local();
         Ok(Response::new(api::GetActivityResponse {
             nodes,
-            entries: directory.entry_count() as u64,
-            agents: directory.agent_count() as u64,
+            entries: directory.written_entry_count() as u64,
+            agents: directory.host_count() as u64,
         }))
     }
 

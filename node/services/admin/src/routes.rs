@@ -1,5 +1,6 @@
 //! Creates the services, each with the components that it uses.
 
+use chancery_api::chancery::host::v1::hosts_server::HostsServer;
 use std::sync::Arc;
 
 use chancery_admission::gate::LocalGate;
@@ -45,6 +46,7 @@ use crate::backup::{BackupService, LastBackup};
 use crate::cluster::ClusterService;
 use crate::department::DepartmentsService;
 use crate::federation::FederationService;
+use crate::hosts::HostsService;
 use crate::inspect::InspectService;
 use crate::keys::KeysService;
 use crate::kubernetes::KubernetesService;
@@ -167,6 +169,9 @@ impl AdminServices {
                 state: self.state.clone(),
                 issuer: self.issuer.clone(),
                 meter: self.meter.clone(),
+            }))
+            .with(HostsServer::new(HostsService {
+                state: self.state.clone(),
             }))
             .with(ReturnsServer::new(ReturnsService {
                 state: self.state.clone(),

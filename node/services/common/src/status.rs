@@ -76,10 +76,10 @@ pub fn refused(refusal: Refusal, subject: &str) -> Status {
             Department::COUNT_MAX
         )),
         Refusal::DepartmentInUse => Status::failed_precondition(format!(
-            "{subject} still has entries, agents or swarms; delete them first"
+            "{subject} still has entries, agents or swarms; `chancery department retire` shows and removes them"
         )),
         Refusal::DepartmentAttached => Status::failed_precondition(format!(
-            "{subject} has a cluster of its own; stop its issuance first with `chancery department suspend`"
+            "{subject} has a cluster of its own; remove both with `chancery department retire`"
         )),
         Refusal::TooManyInvitations => Status::resource_exhausted(
             "there are too many invitations; revoke some, or wait until they expire",
@@ -93,6 +93,28 @@ pub fn refused(refusal: Refusal, subject: &str) -> Status {
             "{subject} may have at most {} enrolled nodes; remove those that are gone with `chancery agent evict`",
             Department::ENROLLED_MAX
         )),
+        Refusal::HostNameTaken => Status::failed_precondition(format!(
+            "{subject} is the name of another machine. To replace that one, run `chancery invite host` with -replaces. \
+             To let both have the name, run `chancery host group` first"
+        )),
+        Refusal::HostNameLocked => Status::failed_precondition(format!(
+            "{subject} is the name of a locked or banned host; see `chancery lock list`. To give it to a new or \
+             reinstalled machine, run `chancery invite host` with -replaces"
+        )),
+        Refusal::HostNameIsGroup => Status::failed_precondition(format!(
+            "{subject} is the name of a group; invite the new host without -replaces, and run `chancery host remove` for the old one"
+        )),
+        Refusal::ClusterRetired => Status::failed_precondition(
+            "the parent has retired this cluster; run `chancery set-aside` on its servers",
+        ),
+        Refusal::MayNotVouch => Status::failed_precondition(
+            "the parent accepts no new server from this one: one of the two is locked or unconfirmed, or the department \
+             is suspended or has another cluster; see `chancery status` at the parent",
+        ),
+        Refusal::PinUnchanged => Status::failed_precondition(
+            "nothing has changed. A stolen server knew the PIN of the HSM, so the thief could use the new keys. Change the \
+             PIN in the HSM and on all servers, then add -pinChanged",
+        ),
         Refusal::ReturnKeyUnknown => Status::permission_denied(
             "the agent cannot return: it was evicted, or this is not its last SVID; attest with a new join token",
         ),

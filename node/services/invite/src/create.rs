@@ -1,18 +1,22 @@
 //! Checks the request for an invitation, records it, and writes its line.
 
+use std::time::Duration;
+
 use chancery_admission::authz::{Permit, Role as AdmittedAs};
 use chancery_api::chancery::invite::v1 as api;
+use chancery_base::duration::format_duration;
 use chancery_base::environment::random;
-use chancery_common_services::status;
+use chancery_common_services::{notice, status};
 use chancery_config::HostPort;
+use chancery_department::clusters;
 use chancery_department::record::check_name;
 use chancery_identity::id::SpiffeId;
 use chancery_issuance::upstream::parent::Enrolment;
-use chancery_raft_store::Command;
 use chancery_raft_store::command::CreateInvitation;
-use chancery_raft_store::model::{Invitation, Invited, Right, Role};
+use chancery_raft_store::model::{Invitation, Invited, Naming, Right, Role};
+use chancery_raft_store::{Command, Directory};
 use chancery_setup::InvitationLine;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use crate::{InvitationsService, sha256};
 
@@ -25,7 +29,7 @@ impl InvitationsService {
         &self,
         permit: &Permit,
         request: &api::CreateInvitationRequest,
-    ) -> Result<api::CreateInvitationResponse, Status> {
+    ) -> Result<Response<api::CreateInvitationResponse>, Status> {
         self.state.ensure_latest().await?;
         let (secret, actor) = (random::<32>().to_vec(), permit.actor());
         let mut invitation = Invitation {
@@ -52,6 +56,7 @@ impl InvitationsService {
                 ));
             }
             (Invited::Server, _) => format!("node {}", invitation.replaces),
+            (Invited::Host, _) => invitation.name.trim_start_matches('/').to_owned(),
             _ => "the department".to_owned(),
         };
         let ttl = within("ttl", request.ttl, HOUR, 7 * DAY)
@@ -68,14 +73,40 @@ impl InvitationsService {
             .await?
             .accepted()
             .map_err(|refusal| status::refused(refusal, &object))?;
-        Ok(api::CreateInvitationResponse {
-            invitation: self
-                .state
-                .local()
-                .invitation(&sha256(&line.secret))
-                .map(|stored| self.message(stored)),
+        let directory = self.state.local();
+        let stored = directory.invitation(&sha256(&line.secret));
+        let response = Response::new(api::CreateInvitationResponse {
+            invitation: stored.map(|stored| self.message(stored)),
             text: line.to_text(),
-        })
+        });
+        Ok(notice::warn(
+            response,
+            stored.and_then(|stored| self.limitation(&directory, stored)),
+        ))
+    }
+
+    /// Says what a new invitation does not do, although its creator may expect it.
+    fn limitation(&self, directory: &Directory, invitation: &Invitation) -> Option<String> {
+        let name = invitation.name.trim_start_matches('/');
+        match (invitation.kind(), invitation.naming()) {
+            (Invited::Host, Naming::Single) => directory.name_holders(&invitation.name).single().map(|_| {
+                format!("the host {name} exists already, so this invitation works only on that machine; for another one, add -replaces")
+            }),
+            (Invited::Department, Naming::Shared) => clusters::of_department(directory, directory.departments().get(name)?).map(|_| {
+                format!(
+                    "{name} has a cluster already, so this invitation works only on its servers. To add a server, run \
+                     `chancery invite server` there. To start again with a new cluster, add -replaces"
+                )
+            }),
+            (Invited::Admin, _) => {
+                let left = invitation.creator().limit(invitation.sign_in_ttl, self.state.own_clock());
+                (left < invitation.sign_in_ttl).then(|| {
+                    let left = format_duration(Duration::from_secs(left.unsigned_abs()));
+                    format!("the sign-in of {name} ends with your own role, in {left}")
+                })
+            }
+            _ => None,
+        }
     }
 
     fn draft(&self, request: &api::CreateInvitationRequest) -> Result<Invitation, String> {
@@ -95,6 +126,21 @@ impl InvitationsService {
                 ..Invitation::default()
             },
         );
+        // Until an upgrade has finished, names are shared as before.
+        let naming = match kind {
+            Invited::Host | Invited::Department if request.replaces_name => Naming::Replacement,
+            Invited::Host if !self.state.local().cluster().is_upgraded() => Naming::Shared,
+            Invited::Host if draft.count > 1 => Naming::Group,
+            Invited::Host => Naming::Single,
+            _ => Naming::Shared,
+        };
+        if naming == Naming::Replacement && kind == Invited::Host && draft.count > 1 {
+            return Err("an invitation that replaces a host admits only one".into());
+        }
+        let draft = Invitation {
+            naming: naming.into(),
+            ..draft
+        };
         Ok(match kind {
             Invited::Server => Invitation {
                 replaces: request.replaces,

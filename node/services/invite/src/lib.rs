@@ -54,9 +54,7 @@ impl Invitations for InvitationsService {
         &self,
         request: Request<api::CreateInvitationRequest>,
     ) -> Result<Response<api::CreateInvitationResponse>, Status> {
-        self.create(permit(&request)?, request.get_ref())
-            .await
-            .map(Response::new)
+        self.create(permit(&request)?, request.get_ref()).await
     }
 
     async fn redeem(
@@ -82,11 +80,7 @@ impl Invitations for InvitationsService {
             .map_err(|_| Status::invalid_argument("page_token is not that of an earlier page"))?;
         let directory = self.state.local();
         let page = directory.pending(&from, PAGE_SIZE + 1, |found| {
-            now <= found.expires_at
-                && sight.has_department(found.department)
-                && directory
-                    .invitation(found.sha256)
-                    .is_none_or(|i| i.uses_left() > 0)
+            now <= found.expires_at && sight.has_department(found.department) && found.uses_left > 0
         });
         Ok(freshness.mark(Response::new(api::ListInvitationsResponse {
             invitations: page
@@ -153,7 +147,12 @@ impl InvitationsService {
                 id: Invitation::id_of(found.sha256),
                 kind: found.kind.to_owned(),
                 expires_at: found.expires_at,
-                uses_left: 1,
+                uses_left: found.uses_left as u32,
+                inviter: found.creator.to_owned(),
+                name: match found.name.starts_with('/') {
+                    true => directory.spiffe_id(found.name),
+                    false => found.name.to_owned(),
+                },
                 department: found.department.to_owned(),
                 ..Default::default()
             },

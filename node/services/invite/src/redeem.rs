@@ -11,7 +11,7 @@ use chancery_base::environment::{random, uuid_v4};
 use chancery_base::host_name;
 use chancery_cluster::token::NodeToken;
 use chancery_common_services::status;
-use chancery_department::enrol;
+use chancery_department::{clusters, enrol};
 use chancery_identity::id::SpiffeId;
 use chancery_issuance::authority::kubelets::sync_seconds;
 use chancery_issuance::upstream::parent::Enrolment;
@@ -20,7 +20,8 @@ use chancery_raft_store::command::{
     CreateJoinToken, CreateNodeToken, CreateSignIn, RedeemInvitation, Redemption,
 };
 use chancery_raft_store::model::{
-    self, AuthorityKind, AuthorityStatus, Binding, Entry, Invitation, Invited, SignIn,
+    self, AuthorityKind, AuthorityStatus, Binding, Entry, Invitation, Invited, NameClaim,
+    NameHolders, Naming, SignIn,
 };
 use chancery_raft_store::standing::{self, Credential};
 use chancery_raft_store::{Actor, Command, Refusal};
@@ -99,8 +100,8 @@ impl InvitationsService {
         };
         let (redemption, mut response) = match invitation.kind() {
             Invited::Server => self.for_server(&used, request.dry_run).await,
-            Invited::Host => self.for_host(&used, request.dry_run),
-            Invited::Department => self.for_department(&used, &request.addresses),
+            Invited::Host => self.for_host(&used, request, is_repeat),
+            Invited::Department => self.for_department(&used, request, is_repeat),
             Invited::Admin => for_person(&used, key),
         }?;
         if !is_repeat && !request.dry_run {
@@ -120,6 +121,9 @@ impl InvitationsService {
                 .map_err(|refusal| match refusal {
                     Refusal::TokenUnknown => unusable("is used up"),
                     Refusal::TokenExpired => unusable("has expired"),
+                    refusal if is_host => {
+                        status::refused(refusal, invitation.name.trim_start_matches('/'))
+                    }
                     refusal => status::refused(refusal, "what the invitation names"),
                 })?;
         }
@@ -294,6 +298,7 @@ impl InvitationsService {
             replaces: used.invitation.replaces,
             invited_on: 0,
             running_end_ms: 0,
+            creator: None,
         };
         Ok((
             Redemption::Server(CreateNodeToken {
@@ -304,7 +309,7 @@ impl InvitationsService {
         ))
     }
 
-    fn for_host(&self, used: &Use<'_>, is_dry_run: bool) -> Prepared {
+    fn for_host(&self, used: &Use<'_>, request: &RedeemRequest, is_repeat: bool) -> Prepared {
         // The alias names the agent, whose ID must not contain a usable token.
         let token = JoinToken::parse(self.issuer.trust_domain(), &hidden_token(&used.token))
             .map_err(|error| Status::internal(error.to_string()))?;
@@ -314,15 +319,37 @@ impl InvitationsService {
             token.agent_id().path(),
         )
         .ok_or_else(|| unusable("would give this host the name of another one"))?;
-        let is_named = used.invitation.count > 1 && !is_dry_run;
+        let holders = self.state.local().name_holders(&used.invitation.name);
+        let is_named = (used.invitation.naming_of_host() == Naming::Group || holders.is_group())
+            && !request.dry_run;
+        let claim = self
+            .state
+            .local()
+            .cluster()
+            .is_upgraded()
+            .then(|| NameClaim {
+                alias_id: uuid_v4(),
+                naming: used.invitation.naming_of_host().into(),
+                machine: sha256(&request.proof),
+                former_agent: SpiffeId::parse(&request.agent_id)
+                    .map(|id| id.path().to_owned())
+                    .unwrap_or_default(),
+            });
+        if let Some(claim) = claim.as_ref().filter(|_| !is_repeat) {
+            self.check_name(used.invitation, &holders, claim, request.dry_run)?;
+        }
+        let alias_id = claim
+            .as_ref()
+            .map_or_else(uuid_v4, |claim| claim.alias_id.clone());
         let command = CreateJoinToken {
             token: Some(model::JoinToken {
                 sha256: token.sha256().to_vec(),
+                name: claim.map(Box::new),
                 ..Default::default()
             }),
             ttl: used.ttl(),
             alias: Some(Entry {
-                id: uuid_v4().into(),
+                id: alias_id.into(),
                 spiffe_path: used.invitation.name.as_str().into(),
                 parent_path: token.agent_id().path().into(),
                 selectors: vec![token.alias_selector()].into(),
@@ -341,12 +368,51 @@ impl InvitationsService {
         ))
     }
 
-    fn for_department(&self, used: &Use<'_>, addresses: &[String]) -> Prepared {
+    /// Refuses a machine before it changes its files. `apply` decides again when the host attests.
+    fn check_name(
+        &self,
+        invitation: &Invitation,
+        holders: &NameHolders,
+        claim: &NameClaim,
+        is_dry_run: bool,
+    ) -> Result<(), Status> {
+        let former = self.state.local().agent(&claim.former_agent).cloned();
+        let admitted = match former {
+            Some(former)
+                if former.is_banned() && claim.naming() != Naming::Replacement && !is_dry_run =>
+            {
+                Err(Refusal::HostNameLocked)
+            }
+            // A running host only checks the invitation, even if its machine has another name by now.
+            Some(former)
+                if is_dry_run && holders.single() == Some(&former) && !former.is_banned() =>
+            {
+                Ok(())
+            }
+            _ => holders.admit(claim).map(drop),
+        };
+        admitted
+            .map_err(|refusal| status::refused(refusal, invitation.name.trim_start_matches('/')))
+    }
+
+    fn for_department(&self, used: &Use<'_>, asked: &RedeemRequest, is_repeat: bool) -> Prepared {
         let (bundle, directory) = (self.issuer.bundle(), self.state.local());
         let department = directory
             .departments()
             .get(&used.invitation.name)
             .ok_or_else(|| unusable("names a deleted department"))?;
+        if !is_repeat
+            && !asked.is_member
+            && used.invitation.naming() != Naming::Replacement
+            && clusters::of_department(&directory, department).is_some()
+        {
+            return Err(Status::failed_precondition(format!(
+                "department {0} has a cluster already, and this machine would start a second one. To add a server, run \
+                 `chancery invite server` in that cluster. To start again with a new one, run \
+                 `chancery invite department {0} -replaces` in the parent cluster",
+                department.name
+            )));
+        }
         if !department.is_isolated() {
             directory
                 .check_room_for_ca("a department that is not isolated")
@@ -354,7 +420,7 @@ impl InvitationsService {
         }
         let request = EnrolDepartmentRequest {
             nodes: used.invitation.count,
-            servers: addresses.to_vec(),
+            servers: asked.addresses.clone(),
             ..Default::default()
         };
         let (enrolment, command) = enrol::prepare(

@@ -96,7 +96,7 @@ fn clusters_without_locks(directory: &Directory, sight: &Sight, now: i64) -> Vec
         directory.downstream_entry(&child.path).is_some()
             && sight.has_department(department.map_or("", |d| &d.name))
             && reports.unwrap_or_default().first().map(|r| r.locks_digest) != Some(digest)
-            && !directory.is_replaced(child)
+            && child.is_current()
     };
     let names = HolderNames::new(directory);
     let missing = directory.children().filter(is_missing);

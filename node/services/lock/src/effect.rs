@@ -70,12 +70,8 @@ impl Planner<'_> {
             }
             let id = directory.spiffe_id(path);
             effect.remaining.push(remaining(
-                format!("A stolen server's membership in the cluster {id}. First run `chancery cluster remove` for it there, and `chancery invite revoke` for each open invitation of that cluster. Otherwise the thief gets its next keys too."),
+                format!("A stolen server's membership in the cluster {id}, which would give the thief its next keys. To end that and all of the following, run `chancery lock -server` for it."),
                 &[],
-            ));
-            effect.remaining.push(remaining(
-                "Any agent that ran on the same machine as that server, in this cluster or in that one, and any sign-in on its disk (`chancery signin list` in both). Lock each such person, and each host with its address:".to_owned(),
-                &["host", "list"],
             ));
             if let Some(department) = directory
                 .departments()

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use chancery_api::chancery::lock::v1 as api;
 use chancery_identity::id::SpiffeId;
-use chancery_inspect::host_names::host_name;
+use chancery_inspect::host_names::{alias_of, host_name};
 use chancery_raft_store::command::SetLocks;
-use chancery_raft_store::directory::{EntryOwners, SERVER_PATH};
+use chancery_raft_store::directory::{EntryOwners, Pending, SERVER_PATH};
 use chancery_raft_store::model::{Entry, Invitation, Lock, LockKind};
 
 use crate::identities::is_platform;
@@ -75,23 +75,11 @@ impl Planner<'_> {
                 name => format!("{} of {name}", one.role().as_str()),
             }),
         );
-        let invitations = self
-            .ended_invitations(command)
-            .into_iter()
-            .filter(|one| one.uses_left() > 0 && one.expires_at > self.now);
         add_hit(
             effect,
             "invitations",
-            invitations.map(|one| {
-                format!(
-                    "{} ({} {})",
-                    Invitation::id_of(&one.sha256),
-                    one.kind().as_str(),
-                    one.name
-                )
-            }),
+            self.ended_ways_in(command).into_iter(),
         );
-
         for lock in self.visible(command) {
             let warning = match lock.kind() {
                 LockKind::Host => None,
@@ -103,6 +91,35 @@ impl Planner<'_> {
             effect.warnings.extend(warning);
         }
         effect.warnings.truncate(IDS_MAX);
+    }
+
+    /// The open invitations and tokens that the command ends.
+    fn ended_ways_in(&self, command: &SetLocks) -> Vec<String> {
+        let (directory, is_upgraded) = (self.directory, self.directory.cluster().is_upgraded());
+        let invitations = self.ended_invitations(command);
+        let mut creators = self.ended_subjects(command);
+        creators.extend(command.rekeys.iter().map(|rekey| rekey.target.as_str()));
+        let name = self
+            .locked_agent(command)
+            .and_then(|agent| alias_of(directory, self.sight, &agent.path))
+            .filter(|name| !directory.name_holders(name).is_group());
+        let ended = directory.pending(&[], usize::MAX, |one| {
+            one.uses_left > 0
+                && one.expires_at > self.now
+                && self.sight.has_department(one.department)
+                && (invitations
+                    .iter()
+                    .any(|invitation| invitation.sha256 == one.sha256)
+                    || is_upgraded && (creators.contains(one.creator) || name == Some(one.name)))
+        });
+        let describe = |one: &Pending<'_>| {
+            format!(
+                "{} ({})",
+                Invitation::id_of(one.sha256),
+                [one.kind, one.name].join(" ").trim_end()
+            )
+        };
+        ended.iter().map(describe).collect()
     }
 
     pub(crate) fn ended_invitations<'s>(&'s self, command: &'s SetLocks) -> Vec<&'s Invitation> {

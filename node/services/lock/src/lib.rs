@@ -8,6 +8,10 @@
 //! | `rekey` | the steps of a rekey |
 //! | `confirmations` | the hosts and downstream clusters that have to confirm |
 //! | `swarm_users` | revokes the agents of swarms that act for a locked person |
+//! | `minted` | revokes the agents of swarms that a locked minter has minted |
+//! | `machine` | the sign-ins and hosts at the address of a stolen machine |
+//! | `people` | the guests that end with a lock, and people of the same name |
+//! | `server` | shuts out a stolen server |
 //! | `hits`, `similar` | what a lock applies to, and similar names if that is nothing |
 //! | `origins` | the ways of joining that a lock closes, and those that stay open |
 //! | `disrupted` | the legitimate users that it interrupts |
@@ -32,9 +36,13 @@ mod effect;
 mod hits;
 mod identities;
 mod lifetimes;
+mod machine;
+mod minted;
 mod origins;
+mod people;
 mod plan;
 mod rekey;
+mod server;
 mod similar;
 mod swarm_users;
 mod target;
@@ -44,6 +52,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_admission::authz::{Permit, Role as AdmittedAs};
 use chancery_admission::call::permit;
 use chancery_admission::gate::LocalGate;
 use chancery_api::chancery::lock::v1 as api;
@@ -55,16 +64,17 @@ use chancery_grpc_service::grpc_service;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_inspect::host_names::host_name;
 use chancery_raft_store::command::{LiftLocks, SetLocks};
-use chancery_raft_store::model::{Lock, LockKind};
+use chancery_raft_store::model::{Lock, LockKind, Right};
 use chancery_raft_store::{Actor, Command, Directory, Refusal};
 use chancery_sign_in::Verifier;
 use chancery_spire_services::watch::Watches;
 use tonic::{Request, Response, Status};
 
 pub use self::plan::{Action, Planner};
+pub use self::server::follow_parent;
 pub use self::swarm_users::run as revoke_locked_users;
 pub use self::target::person;
-pub use self::upkeep::{due_change, run as upkeep};
+pub use self::upkeep::{due_change, forget_former_entries, run as upkeep};
 
 const REASON_BYTES_MAX: usize = 256;
 const PAGE_SIZE: usize = 200;
@@ -75,6 +85,7 @@ const WAIT_SECONDS_MAX: u32 = 20;
 const HOST_WAIT: Duration = Duration::from_secs(5);
 
 /// Answers administrators and responders.
+#[derive(Clone)]
 pub struct LocksService {
     /// Replicated state.
     pub state: StateHandle,
@@ -90,12 +101,19 @@ pub struct LocksService {
     pub has_parent: bool,
     /// With an SVID below this path, a host can attest as another agent.
     pub exchanged_prefix: Option<String>,
+    /// Knows the addresses of hosts.
+    pub reports: chancery_inspect::Reports,
+    /// Knows the live agents of swarms.
+    pub swarms: chancery_swarm::Peers,
+    /// Digest of this node's cluster secret; empty without one.
+    pub cluster_secret_sha256: Vec<u8>,
 }
 
 /// A call that sets locks.
 struct Call<'a> {
     actor: &'a Actor,
     sight: Sight,
+    responds_everywhere: bool,
     /// How long the holders of rekeyed IDs get.
     wait: Duration,
     reason: &'a str,
@@ -117,6 +135,7 @@ impl Locks for LocksService {
         let call = Call {
             actor,
             sight: sight(&self.state, &request)?,
+            responds_everywhere: has_right(permit(&request)?, Right::Respond),
             wait: HOST_WAIT,
             reason: &asked.reason,
             dry_run: asked.dry_run,
@@ -151,6 +170,7 @@ impl Locks for LocksService {
         let call = Call {
             actor,
             sight: sight(&self.state, &request)?,
+            responds_everywhere: has_right(permit(&request)?, Right::Respond),
             wait: Duration::from_secs(asked.wait_seconds.into()),
             reason: &asked.reason,
             dry_run: asked.dry_run,
@@ -161,6 +181,35 @@ impl Locks for LocksService {
             .map(|id| self.rekeyable(&call.sight, id))
             .collect::<Result<_, _>>()?;
         self.set(&call, Action::Rekey(ids)).await
+    }
+
+    async fn lock_server(
+        &self,
+        request: Request<api::LockServerRequest>,
+    ) -> Result<Response<api::LockServerResponse>, Status> {
+        let (permit, asked) = (permit(&request)?, request.get_ref());
+        if asked.reason.trim().is_empty() {
+            return Err(Status::invalid_argument("reason is missing"));
+        }
+        check_reason(&asked.reason)?;
+        self.state.ensure_latest().await?;
+        let call = Call {
+            actor: permit.actor(),
+            sight: Sight::default(),
+            responds_everywhere: true,
+            wait: Duration::ZERO,
+            reason: &asked.reason,
+            dry_run: asked.dry_run,
+        };
+        // Admin IDs may not remove servers.
+        let may_administer = has_right(permit, Right::Administer)
+            && !matches!(
+                permit.role(),
+                AdmittedAs::AdminByConfig | AdmittedAs::AdminByEntry
+            );
+        self.shut_out(&call, asked, may_administer)
+            .await
+            .map(Response::new)
     }
 
     async fn delete_lock(
@@ -209,6 +258,20 @@ impl Locks for LocksService {
 }
 
 impl LocksService {
+    async fn lock_host(&self, call: &Call<'_>, agent_path: &str) -> Result<api::Effect, Status> {
+        let lock = Lock {
+            kind: LockKind::Host.into(),
+            target: self.state.local().spiffe_id(agent_path),
+            reason: call.reason.to_owned(),
+            created_by: call.actor.id.clone(),
+            ..Lock::default()
+        };
+        Ok(self
+            .set(call, Action::Lock(Box::new(lock), None))
+            .await?
+            .into_inner())
+    }
+
     /// Writes the command, and waits for nodes, holders and downstream clusters.
     async fn set(&self, call: &Call<'_>, action: Action) -> Result<Response<api::Effect>, Status> {
         let (command, mut effect) = self.plan(call, action)?;
@@ -218,7 +281,11 @@ impl LocksService {
         effect.has_parent = self.has_parent;
         let warnings = effect.warnings.clone();
         let mut response = notice::warn(Response::new(effect), warnings);
+        let ended_on_host = self
+            .end_sign_ins_on_host(call, &command, response.get_mut())
+            .await?;
         if call.dry_run {
+            self.revoke_minted(call, &command, response.get_mut()).await;
             self.revoke_swarm_users(call, &command, response.get_mut())
                 .await;
             return Ok(response);
@@ -234,10 +301,12 @@ impl LocksService {
         response = propagation::wait(&self.state, response).await;
         let is_everywhere = propagation::pending_until(response.metadata()).is_none();
         let renewed = self.finish_rekeys(call, &command, is_everywhere).await?;
+        // Only now does every node refuse the stolen SVID of a minter.
+        self.revoke_minted(call, &command, response.get_mut()).await;
         let unconfirmed_clusters = self.unconfirmed_clusters(&call.sight, &command).await;
 
         let (effect, directory) = (response.get_mut(), self.state.local());
-        effect.ended_sign_ins = outcome.removed;
+        effect.ended_sign_ins = outcome.removed + ended_on_host;
         effect.unconfirmed_clusters = unconfirmed_clusters;
         self.name_holders(&directory, &call.sight, &command, &renewed, effect);
         let all = command.lock.iter().chain(&command.rekeys);
@@ -273,6 +342,12 @@ impl LocksService {
     fn path<'a>(&self, lock: &'a Lock) -> Option<&'a str> {
         target::path(self.trust_domain.as_str(), &lock.target)
     }
+}
+
+fn has_right(permit: &Permit, right: Right) -> bool {
+    permit
+        .rights()
+        .is_none_or(|(rights, _)| rights.everywhere(right))
 }
 
 fn check_reason(reason: &str) -> Result<(), Status> {

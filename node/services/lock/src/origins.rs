@@ -10,10 +10,10 @@ use chancery_inspect::host_names::{alias_of, host_name};
 use chancery_raft_store::command::SetLocks;
 use chancery_raft_store::model::{Agent, LockKind, LockOwner, Origin, OriginKind};
 
+use crate::Planner;
 use crate::effect::remaining;
 use crate::hits::add_hit;
 use crate::target::own_path;
-use crate::{IDS_MAX, Planner};
 
 impl Planner<'_> {
     pub(crate) fn locked_agent(&self, command: &SetLocks) -> Option<&Arc<Agent>> {
@@ -29,9 +29,8 @@ impl Planner<'_> {
             self.add_origin_of(agent, effect);
             self.add_other_joins(agent, effect);
             self.add_fellow_servers(agent, effect);
-            self.add_sign_ins_on_host(effect);
         }
-        self.add_namesakes(command, effect);
+
         let invited = self
             .ended_invitations(command)
             .iter()
@@ -39,23 +38,6 @@ impl Planner<'_> {
             .collect();
         effect.remaining.extend(self.hosts_of(&invited, "").map(|names| {
             remaining(format!("The hosts that have used the revoked invitations: {names}. Lock those that you do not know."), &[])
-        }));
-        let guests: BTreeSet<_> = self
-            .directory
-            .access()
-            .sign_ins_after(&[])
-            .filter(|one| self.sight.is_whole() && one.is_valid(self.now))
-            .filter(|one| {
-                one.subject != one.inviter
-                    && self.visible(command).any(|lock| lock.target == one.inviter)
-            })
-            .map(|one| (&one.subject, &one.inviter))
-            .collect();
-        effect.remaining.extend(guests.into_iter().take(IDS_MAX).map(|(subject, inviter)| {
-            remaining(
-                format!("The sign-in of {subject}, whom {inviter} has invited. If you do not know this person:"),
-                &["lock", "-person", subject, "-reason", "invited with a stolen credential"],
-            )
         }));
     }
 
@@ -105,55 +87,6 @@ impl Planner<'_> {
         }
     }
 
-    /// A sign-in is a key on a disk, and with the right role it can lift this lock.
-    fn add_sign_ins_on_host(&self, effect: &mut api::Effect) {
-        let mut sign_ins = self.directory.access().sign_ins_after(&[]);
-        if self.sight.is_whole() && sign_ins.any(|one| one.is_valid(self.now)) {
-            effect.remaining.push(remaining(
-                "The sign-ins of people who have run `chancery login` on this host. They may be able to unlock it, so use `lock -person` for them. To see the addresses of sign-ins:".to_owned(),
-                &["signin", "list"],
-            ));
-        }
-    }
-
-    /// A user may also have signed in with an invitation, under another subject.
-    fn add_namesakes(&self, command: &SetLocks, effect: &mut api::Effect) {
-        let user = command
-            .lock
-            .as_ref()
-            .and_then(|lock| lock.target.strip_prefix("user:")?.split_once(':'));
-        let Some((_, user)) = user else {
-            return;
-        };
-        let namesakes: BTreeSet<_> = self
-            .directory
-            .access()
-            .sign_ins_after(&[])
-            .filter(|one| one.is_valid(self.now))
-            .map(|one| one.subject.as_str())
-            .filter(|subject| {
-                let name = subject
-                    .strip_prefix("invited:")
-                    .and_then(|name| name.rsplit('/').next());
-                name.is_some_and(|name| name.eq_ignore_ascii_case(user))
-            })
-            .collect();
-        effect
-            .remaining
-            .extend(namesakes.into_iter().take(IDS_MAX).map(|subject| {
-                remaining(
-                    format!("The sign-in of {subject}. If that is the same person:"),
-                    &[
-                        "lock",
-                        "-person",
-                        subject,
-                        "-reason",
-                        "another sign-in of a locked person",
-                    ],
-                )
-            }));
-    }
-
     fn add_origin_of(&self, agent: &Agent, effect: &mut api::Effect) {
         let owner = if self.sight.is_whole() {
             LockOwner::Platform
@@ -161,11 +94,18 @@ impl Planner<'_> {
             LockOwner::Department
         };
         let closed = self.directory.origins_closed_by(agent, owner);
-        let describe = |origin: &Origin| match origin.kind() {
-            OriginKind::HostName => format!("{} (for members of departments)", origin.describe()),
-            _ => origin.describe(),
+        let is_group = |origin: &&Origin| {
+            origin.kind() == OriginKind::HostName
+                && self.directory.name_holders(&origin.id).is_group()
         };
-        add_hit(effect, "origins", closed.iter().map(describe));
+        add_hit(
+            effect,
+            "origins",
+            closed
+                .iter()
+                .filter(|origin| !is_group(origin))
+                .map(Origin::describe),
+        );
         let mut open = Vec::from_iter(outside_credential(agent));
         if let Some(origin) = agent.origin.as_deref() {
             let name = origin.describe();

@@ -49,8 +49,8 @@ impl Planner<'_> {
             Action::Lock(lock, seconds) => self.lock(*lock, seconds)?,
             Action::Rekey(ids) => {
                 let identities = self.identities_of_platforms(ids.iter().map(SpiffeId::path));
-                let rekeys = ids
-                    .union(&identities.privileged)
+                let rekeys = BTreeSet::from_iter(ids.iter().chain(&identities.rekeyed))
+                    .into_iter()
                     .map(|id| self.rekey_of(id))
                     .collect();
                 (
@@ -72,28 +72,36 @@ impl Planner<'_> {
         };
         identities.report(&mut effect);
         self.add_hits(&command, &mut effect);
+        self.add_people(&command, &mut effect);
         self.add_origins(&command, &mut effect);
         self.add_disrupted(&command, &mut effect);
         self.add_what_stays_valid(&command, &mut effect);
         Ok((command, effect))
     }
 
-    fn lock(&self, lock: Lock, seconds: Option<u32>) -> Result<(SetLocks, Identities), Status> {
+    fn lock(&self, mut lock: Lock, seconds: Option<u32>) -> Result<(SetLocks, Identities), Status> {
         let identities = match (lock.kind(), own_path(self.directory, &lock)) {
             (LockKind::Host, path) => self.identities_of_host(path.unwrap_or_default())?,
             _ if !self.is_visible(&lock) => return Err(not_own()),
             (LockKind::Id, Some(path)) => self.identities_of_platforms([path]),
             _ => Identities::default(),
         };
-        // The thief could use them to lift the lock, so they are refused at once.
         let rekeys = identities
-            .privileged
+            .rekeyed
             .iter()
-            .map(|id| Lock {
-                refuse_before: self.rekey.renew_before,
-                ..self.rekey_of(id)
-            })
+            .map(|id| self.rekey_of(id))
             .collect();
+        // An AI agent renews with its old key, so a rekey would not refuse anything for long.
+        if let Some(path) = own_path(self.directory, &lock)
+            .filter(|path| self.directory.swarms().of_path(path).is_none())
+            && lock.kind() == LockKind::Id
+            && self.directory.cluster().is_upgraded()
+        {
+            // A node that is cut off may still sign until then.
+            let stale_for = (self.rekey.repeat_at - self.now).max(0);
+            lock.credentials_until =
+                Lifetimes::of(self.directory, path, self.now).forgotten_at() + stale_for;
+        }
         Ok((
             SetLocks {
                 lock: Some(lock),
@@ -104,8 +112,14 @@ impl Planner<'_> {
         ))
     }
 
+    /// A thief could use an ID with rights to lift a lock or to get a new SVID, so that is refused at once.
     fn rekey_of(&self, id: &SpiffeId) -> Lock {
         Lock {
+            refuse_before: if self.has_rights(id) {
+                self.rekey.renew_before
+            } else {
+                self.rekey.refuse_before
+            },
             kind: LockKind::Rekey.into(),
             target: id.to_string(),
             until: Lifetimes::of(self.directory, id.path(), self.rekey.renew_before).forgotten_at(),

@@ -165,26 +165,46 @@ impl<'a> User<'a> {
     }
 
     async fn revoke(&self, state: &StateHandle, actor: &Actor) -> Result<(), Status> {
-        let command = Command::RevokeInSwarm(RevokeInSwarm {
-            name: self.swarm.name.clone(),
-            instance: self.swarm.instance,
-            path: self.path.clone(),
-            minter: String::new(),
-        });
-        let outcome = match state.write(actor, command).await?.accepted() {
-            Ok(outcome) => outcome,
-            // The deletion of the swarm has revoked all its agents.
-            Err(Refusal::NotFound) => return Ok(()),
-            Err(refusal) => return Err(status::refused(refusal, "swarm")),
-        };
-        if let Some(stored) = outcome.revoked.and_then(|revoked| revoked.revocation) {
-            let revocation = Revocation {
-                id: state.local().spiffe_id(&stored.path),
-                revoked_at: stored.revoked_at,
-                until: stored.until,
-            };
-            events::swarm_revoked(actor, &self.swarm.name, &revocation, &self.name, REASON);
-        }
-        Ok(())
+        revoke(
+            state,
+            actor,
+            self.swarm,
+            self.path.clone(),
+            &self.name,
+            REASON,
+        )
+        .await
     }
+}
+
+/// Revokes a path in a swarm. `user` and `reason` are for the audit log.
+pub(crate) async fn revoke(
+    state: &StateHandle,
+    actor: &Actor,
+    swarm: &Swarm,
+    path: String,
+    user: &str,
+    reason: &str,
+) -> Result<(), Status> {
+    let command = Command::RevokeInSwarm(RevokeInSwarm {
+        name: swarm.name.clone(),
+        instance: swarm.instance,
+        path,
+        minter: String::new(),
+    });
+    let outcome = match state.write(actor, command).await?.accepted() {
+        Ok(outcome) => outcome,
+        // The deletion of the swarm has revoked all its agents.
+        Err(Refusal::NotFound) => return Ok(()),
+        Err(refusal) => return Err(status::refused(refusal, "swarm")),
+    };
+    if let Some(stored) = outcome.revoked.and_then(|revoked| revoked.revocation) {
+        let revocation = Revocation {
+            id: state.local().spiffe_id(&stored.path),
+            revoked_at: stored.revoked_at,
+            until: stored.until,
+        };
+        events::swarm_revoked(actor, &swarm.name, &revocation, user, reason);
+    }
+    Ok(())
 }

@@ -1,11 +1,11 @@
-//! The leader removes locks that have ended, and takes the steps of rekeys that are due.
+//! The leader removes locks that have ended, takes the steps of rekeys that are due, and forgets former entries.
 
 use std::time::Duration;
 
 use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::authorities::PRUNING_FAILING;
-use chancery_raft_store::command::{ChangeLocks, LockChange};
+use chancery_raft_store::command::{ChangeLocks, LockChange, PruneFormerEntries};
 use chancery_raft_store::model::{ClusterTime, Lock, LockKind, LockOwner, NodeTime, Revocation};
 use chancery_raft_store::{Command, Directory};
 
@@ -49,6 +49,40 @@ pub async fn run(state: StateHandle) {
             format!("the leader cannot end a lock or finish a rekey: {error}")
         });
         PRUNING_FAILING.set("locks", failure);
+    }
+}
+
+/// Forgets the former entries whose SVIDs have expired, while this node leads. `default_ttl` is the longest lifetime
+/// of an SVID whose entry sets none. Never returns.
+pub async fn forget_former_entries(state: StateHandle, default_ttl: Duration) {
+    const KEYS_AT_ONCE: usize = 2_000;
+    /// For a node that was cut off, and for verifiers that tolerate wrong clocks.
+    const MARGIN: i64 = 3_600;
+    let mut ticks = environment::ticks(&**state.consensus().clock(), Duration::from_secs(60));
+    let longest_wait = MARGIN.max(2 * state.stale_limit().as_secs().cast_signed());
+    loop {
+        ticks.tick().await;
+        while state.consensus().is_leader() {
+            let before = state.settled_clock() - longest_wait;
+            let keys: Vec<_> = state
+                .local()
+                .former_entries()
+                .filter(|(_, entry)| {
+                    entry.ended_at + i64::from(entry.ttl).max(default_ttl.as_secs().cast_signed())
+                        < before
+                })
+                .map(|(key, _)| key.clone())
+                .take(KEYS_AT_ONCE)
+                .collect();
+            if keys.is_empty()
+                || state
+                    .propose(Command::PruneFormerEntries(PruneFormerEntries { keys }))
+                    .await
+                    .is_err()
+            {
+                break;
+            }
+        }
     }
 }
 

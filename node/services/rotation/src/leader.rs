@@ -1,5 +1,6 @@
 //! Takes the planned steps while this node leads, and reports what they wait for.
 
+use chancery_conditions::catalogue::server::STOLEN_SERVER;
 use std::time::Duration;
 
 use chancery_conditions::catalogue::authorities::ROTATION_WAITING;
@@ -60,7 +61,13 @@ impl RotationService {
                 "",
                 has_lasted.then(|| stuck.join("; ") + &self.how_to_force()),
             );
-            if self.state.consensus().is_leader() {
+            let is_leader = self.state.consensus().is_leader();
+            STOLEN_SERVER.set(
+                "",
+                chancery_inspect::downstream_keys::why_rotation_waits(&self.state.local())
+                    .filter(|_| is_leader),
+            );
+            if is_leader {
                 let now = self.state.settled_clock();
                 lines.extend(text::left_on_disks(&self.state.local(), now));
             }
@@ -160,6 +167,9 @@ impl RotationService {
                 "{} authority revoked successfully",
                 title(name.kind)
             ),
+            Command::BeginRotation(begin) if begin.removed.is_empty() => {
+                tracing::warn!("a server is stolen, so a rotation replaces all keys")
+            }
             Command::BeginRotation(begin) => {
                 tracing::warn!(nodes = ?begin.removed, "the disks of removed servers may have CA keys, so a rotation retires those keys");
             }

@@ -88,6 +88,7 @@ pub(crate) fn has_work(directory: &Directory, facts: &Facts) -> bool {
     };
     let rotations = directory.rotations();
     rotations.open().is_some()
+        || directory.due_rotation().is_some()
         || rotations
             .removed
             .iter()
@@ -96,6 +97,12 @@ pub(crate) fn has_work(directory: &Directory, facts: &Facts) -> bool {
 }
 
 pub(crate) fn plan(directory: &Directory, facts: &Facts) -> Plan {
+    if let Some(begin) = directory.due_rotation() {
+        return Plan {
+            steps: vec![Command::BeginRotation(begin.clone())],
+            ..Plan::default()
+        };
+    }
     let mut planner = Planner::new(directory, facts);
     planner.follow_removals();
     for kind in AuthorityKind::ALL {

@@ -52,6 +52,7 @@ impl RotationApi for RotationService {
             let mut begin =
                 self.command(&directory, &asked.selection.clone().unwrap_or_default())?;
             (begin.actor, begin.force_after) = (Some(actor.clone()), asked.force_after_seconds);
+            begin.pin_changed = asked.pin_changed;
             if begin.reason() == RotationReason::Compromised {
                 let mut unconfirmed =
                     preview::unconfirmed_servers(&directory, time, &begin, &self.peer_address);
@@ -81,6 +82,9 @@ impl RotationApi for RotationService {
             Ok(_) => self.progress().await,
             Err(Refusal::Conflict) => Err(Status::failed_precondition(
                 "a rotation after a theft is open; watch it with `chancery rotate -compromised`",
+            )),
+            Err(refusal @ Refusal::PinUnchanged) => Err(chancery_common_services::status::refused(
+                refusal, "rotation",
             )),
             Err(refusal) => Err(Status::aborted(format!(
                 "another rotation has begun meanwhile ({refusal:?}); repeat the command"

@@ -232,12 +232,12 @@ impl Question<'_> {
         let is_downstream = |path: &str| directory.downstream_entry(path).is_some();
         let clusters = directory
             .children()
-            .filter(|child| is_downstream(&child.path) && !is_superseded(directory, child));
+            .filter(|child| is_downstream(&child.path) && child.is_current());
         let now = self.facts.time.settled().unix_seconds();
         let reports = |path, cluster| {
             directory
                 .child(path, cluster)
-                .is_some_and(|child| child.trusted_roots.is_some())
+                .is_some_and(|child| child.trusted_roots.is_some() || !child.is_current())
         };
         let silent = directory
             .downstream_cas()
@@ -511,14 +511,6 @@ pub(crate) fn hosts(directory: &Directory) -> impl Iterator<Item = &Arc<Agent>> 
 /// Whether a host has called recently, or no member has run for long enough to tell.
 pub(crate) fn may_be_online(facts: &Facts, agent: &Agent) -> bool {
     facts.hosts.get(agent.sequence).silent_seconds <= ONLINE_WITHIN
-}
-
-/// A restored cluster has a new ID, and its old record stays for a month.
-fn is_superseded(directory: &Directory, child: &Child) -> bool {
-    let mut others = directory.children();
-    directory.is_replaced(child)
-        || child.trusted_roots.is_none()
-            && others.any(|other| other.path == child.path && other.first_seen > child.last_seen)
 }
 
 /// Seconds that the jobs and functions of platforms need to receive a bundle; 0 if none holds an SVID.

@@ -6,6 +6,8 @@ mod renew;
 mod returns;
 mod versions;
 
+use chancery_raft_store::apply::unused_token;
+use chancery_raft_store::model::NameClaim;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -325,14 +327,26 @@ impl Agent for AgentService {
             ));
         }
         let request = request.into_inner();
-        let (value, command) =
+        let (value, mut command) =
             new_join_token(self.trust_domain(), &request).map_err(status::logged)?;
+        if self.state.local().cluster().is_upgraded() {
+            hide_token(self.trust_domain(), &mut command)?;
+        }
+        let name = command
+            .alias
+            .as_ref()
+            .map_or("join token".into(), |alias| alias.spiffe_path.to_string());
         let outcome = self
             .state
             .write(&actor, Command::CreateJoinToken(command))
             .await?;
         let outcome = outcome.accepted().map_err(|refusal| {
-            let status = status::refused(refusal, "join token");
+            let subject = if refusal == Refusal::HostNameLocked {
+                name.trim_start_matches('/')
+            } else {
+                "join token"
+            };
+            let status = status::refused(refusal, subject);
             status::logged(Status::new(
                 status.code(),
                 format!("failed to create token: {}", status.message()),
@@ -361,6 +375,21 @@ impl Agent for AgentService {
         }
         Ok(Response::new(api::PostStatusResponse {}))
     }
+}
+
+/// Keeps the token out of its alias until it is used, because lists, backups and the log have entries.
+fn hide_token(trust_domain: &TrustDomain, command: &mut CreateJoinToken) -> Result<(), Status> {
+    if let (Some(token), Some(alias)) = (&mut command.token, &mut command.alias) {
+        let hidden = JoinToken::parse(trust_domain, &unused_token(&token.sha256))
+            .map_err(|error| Status::internal(error.to_string()))?;
+        alias.parent_path = hidden.agent_id().path().into();
+        alias.selectors = vec![hidden.alias_selector()].into();
+        token.name = Some(Box::new(NameClaim {
+            alias_id: alias.id.to_string(),
+            ..NameClaim::default()
+        }));
+    }
+    Ok(())
 }
 
 /// The requested token, and the command that stores it.

@@ -82,28 +82,30 @@ pub(super) fn join(verb: &Join, host: &mut Host<'_>) -> anyhow::Result<()> {
     let line = read_invitation(verb.invitation_file.as_deref(), host.stdin)?
         .require(&["server", "department"])?;
     let path = machine.config_file();
-    let joiner = Joiner::new(line.clone(), machine);
+    let mut joiner = Joiner::new(line.clone(), machine);
     // A repeat does not call the cluster, because its invitation may have expired. The draft reports an invalid file.
     if let Ok(config) = Config::load(&path)
         && let Some(member) = membership(&config)?
-        && (line.kind == "server" || has_enrolment_of(&joiner, &config))
     {
-        if line.kind == "server" {
-            existing::cluster(machine, &member, &line)?;
+        joiner.is_member = true;
+        if line.kind == "server" || has_enrolment_of(&joiner, &config) {
+            if line.kind == "server" {
+                existing::cluster(machine, &member, &line)?;
+            }
+            existing::flags(
+                machine,
+                &verb.node,
+                &draft::read_table(&path)?,
+                &config,
+                line.kind != "server",
+            )?;
+            existing::data(machine, &member, &config)?;
+            existing::pin(machine, &verb.node, &config)?;
+            if line.kind != "server" {
+                first_key::create(machine, &verb.node, &config)?;
+            }
+            return start_member(machine, &config, &member);
         }
-        existing::flags(
-            machine,
-            &verb.node,
-            &draft::read_table(&path)?,
-            &config,
-            line.kind != "server",
-        )?;
-        existing::data(machine, &member, &config)?;
-        existing::pin(machine, &verb.node, &config)?;
-        if line.kind != "server" {
-            first_key::create(machine, &verb.node, &config)?;
-        }
-        return start_member(machine, &config, &member);
     }
     super::hsm::runtime()?.block_on(redeem(machine, &verb.node, &line, &joiner))
 }
@@ -134,7 +136,7 @@ async fn redeem(
     joiner: &Joiner,
 ) -> anyhow::Result<()> {
     let is_first = line.kind == "department";
-    let offer = joiner.check(None).await?;
+    let offer = joiner.check().await?;
     let draft = Draft::new(machine, flags, &offer)?;
     let config = &draft.config;
     let member = membership(config)?;

@@ -41,7 +41,7 @@ impl Member {
     /// The department of the agent with this path, also before it has attested; empty if it has none. `None`
     /// for an unknown join token.
     pub(super) fn owner_of(&self, txn: &Txn<'_>, path: &str) -> Verdict<Option<String>> {
-        let agent = match (txn.agent(path)?, token_of_agent(path)) {
+        let agent = match (txn.agent(path)?, super::token_in(txn, path)?) {
             (Some(agent), _) => agent,
             (None, Some(sha256)) => {
                 return Ok(txn.join_token(&sha256)?.map(|token| token.department));

@@ -6,6 +6,13 @@ use crate::model::{Invitation, Invited, Right};
 use crate::view::Txn;
 
 impl Confinement {
+    /// Checks the creator of a host's token in a department, or with `None`, of a token for servers.
+    pub(in crate::apply) fn check_token_creator(&self, department: Option<&str>) -> Verdict {
+        allow(self.member.as_ref().is_none_or(|member| {
+            department.is_some_and(|name| member.rights.within(Right::Edit, name))
+        }))
+    }
+
     pub(in crate::apply) fn check_inviter(&self, invitation: &Invitation) -> Verdict {
         self.member
             .iter()

@@ -44,6 +44,10 @@ impl Confinement {
         }
     }
 
+    pub(in crate::apply) fn responds_everywhere(&self) -> bool {
+        self.of_departments().is_none()
+    }
+
     /// The caller, unless it responds for the whole cluster.
     fn of_departments(&self) -> Option<&Member> {
         let member = self.member.as_ref();

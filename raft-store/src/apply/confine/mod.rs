@@ -14,10 +14,10 @@ mod swarms;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use super::agent::token_of_agent;
+use super::agent::{token_of_agent, token_of_parent};
 use super::department::check_server;
 use crate::command::{Breach, Command, CreateJoinToken, Outcome, Principal, Refusal, Rule};
-use crate::model::{Department, Invited, LockKind, Right, Rights};
+use crate::model::{Department, Invited, Right, Rights};
 use crate::standing::ids_with_rights_beyond;
 use crate::store::StoreError;
 use crate::view::{Table, Txn};
@@ -88,10 +88,25 @@ struct Member {
 
 impl Confinement {
     pub(super) fn of(txn: &Txn<'_>, principal: Option<&Principal>) -> Result<Self, StoreError> {
+        match principal {
+            Some(principal) => {
+                Self::with_rights(txn, principal, super::creator::rights(txn, principal)?)
+            }
+            None => Ok(Self {
+                own: txn.estate()?.department,
+                ..Self::default()
+            }),
+        }
+    }
+
+    pub(super) fn with_rights(
+        txn: &Txn<'_>,
+        principal: &Principal,
+        rights: Rights,
+    ) -> Result<Self, StoreError> {
         Ok(Self {
-            own: txn.estate()?.department,
-            member: principal.map(|p| Member::of(txn, p)).transpose()?.flatten(),
-            room: BTreeMap::new(),
+            member: Member::of(txn, principal, rights)?,
+            ..Self::of(txn, None)?
         })
     }
 
@@ -103,12 +118,12 @@ impl Confinement {
         match command {
             Command::RecordDownstreamCa(c) => {
                 c.ca.iter()
-                    .try_for_each(|ca| check_server(txn, &ca.caller_path))?;
+                    .try_for_each(|ca| check_server(txn, &ca.caller_path, &ca.cluster_id))?;
             }
             Command::AppendBundle(c) => {
                 c.authorities
                     .iter()
-                    .try_for_each(|key| check_server(txn, &key.publisher))?;
+                    .try_for_each(|key| check_server(txn, &key.publisher, &key.cluster_id))?;
             }
             _ => {}
         }
@@ -151,24 +166,11 @@ impl Confinement {
 
 impl Member {
     /// `None` for an administrator of the whole cluster.
-    fn of(txn: &Txn<'_>, principal: &Principal) -> Result<Option<Self>, StoreError> {
-        let sign_in = txn.sign_in(&principal.sign_in)?;
-        let is_locked = !txn.locks_of(LockKind::Id, &principal.spiffe_id)?.is_empty();
-        let subjects = match &sign_in {
-            _ if is_locked => Vec::new(),
-            Some(sign_in) if sign_in.is_valid(txn.now()) => sign_in.subjects().collect(),
-            None if principal.sign_in.is_empty() => vec![principal.spiffe_id.as_str()],
-            _ => Vec::new(),
-        };
-        let mut rights = Rights::default();
-        for subject in subjects {
-            rights.0.extend(txn.bindings_of(subject)?);
-        }
-        rights.0.extend(
-            sign_in
-                .filter(|s| s.is_valid(txn.now()))
-                .and_then(|s| s.invited_as),
-        );
+    fn of(
+        txn: &Txn<'_>,
+        principal: &Principal,
+        mut rights: Rights,
+    ) -> Result<Option<Self>, StoreError> {
         if rights.everywhere(Right::Administer) {
             return Ok(None);
         }
@@ -209,6 +211,7 @@ impl Member {
             // Its changes are checked one by one while it runs.
             Command::ApplySet(c) => self.check_set(&c.set),
             Command::CreateJoinToken(c) => self.check_token(txn, c),
+            Command::SetHostGroup(c) => self.editing(&c.path).map(drop),
             Command::CreateInvitation(c) => self.check_new_invitation(c),
             Command::RevokeInvitation(c) => self.check_revoked_invitation(txn, &c.sha256),
             Command::BanAgent(c) => self.check_ban(txn, &c.path, false),
@@ -264,7 +267,7 @@ impl Member {
         let is_new = txn.agent(&alias.parent_path)?.is_none()
             && txn.entries_of_parent(&alias.parent_path, 1)?.is_empty();
         let token = command.token.as_ref().map(|token| &token.sha256);
-        allow(is_new && token == token_of_agent(&alias.parent_path).as_ref())?;
+        allow(is_new && token == token_in(txn, &alias.parent_path)?.as_ref())?;
         check_token_ttl(department, command.ttl.into())?;
         check_agents(txn, department, Some(department))
     }
@@ -310,6 +313,14 @@ impl Member {
             }
         })
     }
+}
+
+/// SHA-256 of the join token that a parent ID stands for.
+fn token_in(txn: &Txn<'_>, parent: &str) -> Result<Option<Vec<u8>>, StoreError> {
+    Ok(match txn.is_upgraded()? {
+        true => token_of_parent(parent),
+        false => token_of_agent(parent),
+    })
 }
 
 fn allow(is_allowed: bool) -> Verdict {

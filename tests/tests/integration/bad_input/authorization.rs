@@ -366,6 +366,7 @@ async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()
     let member = ReportMemberRequest {
         cluster_id: chancery_base::environment::uuid_v4(),
         node_id: 1,
+        past_cluster_ids: Vec::new(),
     };
     ensure!(returns.report_member(member).await.is_err());
     is("/chancery.returns.v1.Returns/ReportMember".to_owned());

@@ -47,6 +47,7 @@ async fn fail_to_return(cluster: &Cluster, agent: &Agent, id: &str) -> anyhow::R
     let returned = last_svid::attest(
         &servers,
         last,
+        None,
         credentials::generate()?,
         &agent.trust.trust_domain,
     )

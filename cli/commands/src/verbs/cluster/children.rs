@@ -56,6 +56,8 @@ struct ChildReport<'a> {
     last_seen: Option<i64>,
     node_id: Option<&'a str>,
     has_entry: bool,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    standing: &'a str,
     lacks_root: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     reports: Vec<serde_json::Value>,
@@ -87,6 +89,7 @@ impl<'a> From<&'a Child> for ChildReport<'a> {
             last_seen: non_zero(child.last_seen),
             node_id: present(&child.node_id),
             has_entry: child.has_entry,
+            standing: &child.standing,
             lacks_root: child.lacks_root,
             reports: child.reports.iter().map(tree::json).collect(),
         }
@@ -142,7 +145,11 @@ fn table(children: &[Child], now_unix_s: i64, paint: Paint) -> String {
             or_none(&authorities(child)),
             child.jwt_key_ids.len().to_string(),
             contact(child, now_unix_s),
-            if child.has_entry { "yes" } else { "deleted" }.to_owned(),
+            if child.has_entry {
+                chancery_admin_client::text::or(&child.standing, "yes")
+            } else {
+                "deleted".to_owned()
+            },
         ]
     }));
     painted(&rows, paint, |row, column| {

@@ -5,10 +5,8 @@ use std::collections::BTreeSet;
 use chancery_admin_client::session::{Session, request};
 use chancery_admin_client::{CliError, Host, all_contexts, backups, output, text};
 use chancery_api::chancery::cluster::v1::StatusResponse;
-use chancery_api::spire::api::server::agent::v1::CountAgentsRequest;
-use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
-use chancery_api::spire::api::server::entry::v1::CountEntriesRequest;
-use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
+use chancery_api::chancery::host::v1::CountHostsRequest;
+use chancery_api::chancery::host::v1::hosts_client::HostsClient;
 use serde::Serialize;
 use tonic::Code;
 
@@ -26,8 +24,8 @@ const NO_ROLE: &str =
 #[derive(Serialize)]
 struct Summary<'a> {
     healthy: Option<bool>,
-    hosts: Option<i32>,
-    entries: Option<i32>,
+    hosts: Option<u64>,
+    entries: Option<u64>,
     #[serde(flatten)]
     report: Option<Report<'a>>,
 }
@@ -93,23 +91,18 @@ fn may_lack_quorum(status: &StatusResponse) -> bool {
 }
 
 /// The numbers of hosts and of entries.
-async fn count(session: &mut Session<'_, '_>) -> Result<(i32, i32), CliError> {
-    let channel = session.channel().await?;
-    let hosts = session
-        .call(
-            AgentClient::new(channel.clone()).count_agents(request(CountAgentsRequest::default())),
-        )
+async fn count(session: &mut Session<'_, '_>) -> Result<(u64, u64), CliError> {
+    let mut client = HostsClient::new(session.channel().await?);
+    let counts = session
+        .call(client.count_hosts(request(CountHostsRequest {})))
         .await?;
-    let entries = session
-        .call(EntryClient::new(channel).count_entries(request(CountEntriesRequest::default())))
-        .await?;
-    Ok((hosts.count, entries.count))
+    Ok((counts.hosts, counts.entries))
 }
 
 fn page(
     session: &Session<'_, '_>,
     status: Option<&StatusResponse>,
-    counts: Option<(i32, i32)>,
+    counts: Option<(u64, u64)>,
 ) -> String {
     let (now, paint) = (session.now_unix_s(), session.paint());
     let mut fields = status.map(|status| facts(status, now)).unwrap_or_default();

@@ -64,6 +64,7 @@ impl AddDepartments {
                             id,
                             address,
                             key_sha256,
+                            ..
                         }| Node {
                 id,
                 address,

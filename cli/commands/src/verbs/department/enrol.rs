@@ -38,6 +38,9 @@ pub(crate) struct Enrol {
         conflicts_with = "nodes"
     )]
     member: Vec<u64>,
+    /// A new cluster that attaches with this file replaces the department's present one, which is retired then
+    #[arg(long, conflicts_with = "member")]
+    replaces: bool,
     /// Lifetime of the token; by default 24h
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<u32>,
@@ -67,6 +70,7 @@ impl Enrol {
             name: self.name.clone(),
             nodes: self.nodes.unwrap_or(count),
             return_within: self.return_within,
+            replaces: self.replaces,
             ttl: ttl.try_into().map_err(|_| CliError::Range {
                 what: "TTL",
                 value: ttl,

@@ -10,7 +10,9 @@ use chancery_admin_client::estate::department as get;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_api::chancery::department::v1::departments_client::DepartmentsClient;
-use chancery_api::chancery::department::v1::{Department, DepartmentName, ListDepartmentsRequest};
+use chancery_api::chancery::department::v1::{
+    Department, DepartmentName, ListDepartmentsRequest, RetireDepartmentRequest,
+};
 use chancery_base::printable;
 use clap::{Args, Subcommand};
 
@@ -44,6 +46,10 @@ pub(crate) enum Verb {
     /// Deletes a department and its role bindings; it must have no entries, agents or swarms
     #[command(after_help = "Example:\n  chancery department delete payments")]
     Delete(Named),
+    /// Deletes a department with its cluster, hosts, entries, swarms, roles and keys
+    #[command(after_help = "Example:\n  chancery department retire payments\n\n\
+        It shows them first, and asks. It says until when the department's CA stays valid.")]
+    Retire(Retire),
     /// Writes the file with which a department's own cluster attaches to this one
     #[command(alias = "enroll")]
     Enrol(enrol::Enrol),
@@ -55,6 +61,18 @@ pub(crate) struct Named {
     /// Name of the department
     #[arg(value_name = "NAME")]
     name: String,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// `department retire`.
+#[derive(Debug, Args)]
+pub(crate) struct Retire {
+    /// Name of the department
+    #[arg(value_name = "NAME")]
+    name: String,
+    #[command(flatten)]
+    consent: super::removal::Consent,
     #[command(flatten)]
     common: Common,
 }
@@ -73,6 +91,7 @@ impl Verb {
             Self::List(verb) => &verb.common,
             Self::Update(verb) => &verb.common,
             Self::Enrol(verb) => &verb.common,
+            Self::Retire(verb) => &verb.common,
             Self::Show(verb) | Self::Suspend(verb) | Self::Resume(verb) | Self::Delete(verb) => {
                 &verb.common
             }
@@ -82,6 +101,20 @@ impl Verb {
             Self::Update(verb) => verb.run(session).await,
             Self::Enrol(verb) => verb.run(session).await,
             Self::List(_) => list(session).await,
+            Self::Retire(Retire { name, consent, .. }) => {
+                let client = client(session).await?;
+                let retire = |dry_run| {
+                    let (mut client, name) = (client.clone(), name.clone());
+                    async move {
+                        client
+                            .retire_department(request(RetireDepartmentRequest { name, dry_run }))
+                            .await
+                    }
+                };
+                consent
+                    .run(session, &format!("Retired the department {name}."), retire)
+                    .await
+            }
             Self::Show(verb) => {
                 let department = get(session, &verb.name).await?;
                 print(session, &department)

@@ -41,7 +41,7 @@ pub(crate) enum Verb {
     Create(Box<create::Create>),
     /// Updates registration entries
     Update(Box<update::Update>),
-    /// Lists registration entries in a table
+    /// Lists registration entries in a table, without those that only name a host or admit a department's server
     #[command(after_help = "Examples:\n  \
         chancery entry list\n  \
         chancery entry list -spiffeIDPrefix spiffe://example.org/shop")]
@@ -256,7 +256,7 @@ impl Show {
     async fn show(&self, session: &mut Session<'_, '_>, as_table: bool) -> Result<(), CliError> {
         let mut sorter = Sorter::new(&spool::folder(session.host()));
         if self.entry_id.is_empty() {
-            self.list(session, &mut sorter).await?;
+            self.list(session, &mut sorter, as_table).await?;
         } else {
             sorter.push(self.get(session).await?)?;
         }
@@ -325,6 +325,7 @@ impl Show {
         &self,
         session: &mut Session<'_, '_>,
         sorter: &mut Sorter,
+        only_written: bool,
     ) -> Result<(), CliError> {
         let filter = self.matching.list_filter()?;
         let mut client = client(session).await?;
@@ -362,7 +363,7 @@ impl Show {
             received += page.entries.len();
             page.entries
                 .into_iter()
-                .filter(is_wanted)
+                .filter(|entry| is_wanted(entry) && !(only_written && is_automatic(entry)))
                 .try_for_each(|entry| sorter.push(entry))?;
             pages.advance(page.next_page_token)?;
             if total.is_none()
@@ -414,4 +415,18 @@ impl Delete {
         });
         sent.await?.print(session, &pretty::DELETED)
     }
+}
+
+/// Whether the cluster has created it for a join token or an enrolment.
+fn is_automatic(entry: &Entry) -> bool {
+    let path = |id: Option<&chancery_api::spire::api::types::Spiffeid>| {
+        id.map(|id| id.path.clone()).unwrap_or_default()
+    };
+    let parent = path(entry.parent_id.as_ref());
+    let is_alias = matches!(&entry.selectors[..], [only] if only.r#type == "spiffe_id" && only.value.ends_with(&parent));
+    parent.starts_with("/spire/agent/join_token/")
+        && match entry.downstream {
+            true => path(entry.spiffe_id.as_ref()).starts_with("/chancery/departments/"),
+            false => is_alias && !entry.admin,
+        }
 }

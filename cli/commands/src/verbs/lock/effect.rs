@@ -58,7 +58,7 @@ impl Report<'_> {
             false => ("Locked", "Rekeyed"),
         };
         let line = |lock: &api::Lock| match (kind(lock), lock.until) {
-            ("rekey", _) if self.has("host") || self.has("id") => format!(
+            ("rekey", _) if self.has("id") => format!(
                 "{rekeyed} {}, because it has rights in Chancery's API.",
                 name(lock)
             ),
@@ -68,6 +68,10 @@ impl Report<'_> {
         };
         let mut lines = Vec::from_iter(effect.locks.iter().map(line));
         lines.dedup();
+        if self.has("host") && lines.len() > NAMED_MAX + 2 {
+            let more = lines.split_off(NAMED_MAX + 1).len();
+            lines.push(format!("{rekeyed} {more} more SPIFFE IDs."));
+        }
         let (holders, missing) = (effect.holders, effect.unconfirmed_holder_count);
         if self.has("rekey") && self.dry_run {
             lines.push(format!("Hosts that would get new keys: {holders}."));
@@ -84,7 +88,7 @@ impl Report<'_> {
                 printable(&list(&effect.unconfirmed_holders, missing))
             ));
         }
-        if self.has("person") && !self.dry_run {
+        if (self.has("person") || effect.ended_sign_ins > 0) && !self.dry_run {
             lines.push(format!(
                 "Sign-ins that have ended: {}.",
                 effect.ended_sign_ins
@@ -107,6 +111,8 @@ impl Report<'_> {
                 "entries" => "Entries",
                 "sign_ins" => "Sign-ins",
                 "invitations" => "Invitations",
+                "guests" => "Guests, whose sign-ins end",
+                "ai_agents" => "AI agents, which are revoked",
                 "roles" => "Roles",
                 "origins" => "Closed for new hosts",
                 other => other,
@@ -135,16 +141,12 @@ impl Report<'_> {
             let ids: String = ids
                 .map(|id| format!(" -spiffeID {}", shell_word(id)))
                 .collect();
-            let (holder, verb) = match self.has("host") {
-                true => ("host", "host show"),
-                false => ("platform", "entry show -parentID"),
-            };
             let more = match effect.other_id_count > effect.other_ids.len() as u64 {
-                true => format!(" (the first ones; `chancery {verb}` lists more)"),
+                true => " (the first ones; `chancery entry show -parentID` lists more)".to_owned(),
                 false => String::new(),
             };
             gaps.push((
-                format!("The {holder}'s SVIDs of its other identities, everywhere. To have Chancery's verifiers refuse them{more}:"),
+                format!("The platform's SVIDs of its other identities, everywhere. To have Chancery's verifiers refuse them{more}:"),
                 Some(format!("rekey{ids}{flags}")),
             ));
         }
@@ -204,10 +206,6 @@ impl Report<'_> {
                 true => (
                     "act for this person under a name that is not revoked. `chancery swarm tree` shows the names",
                     "-user SUB",
-                ),
-                false if self.has("id") => (
-                    "this ID has minted. Their tokens stay active. For each of their tasks",
-                    "-task TASK",
                 ),
                 false => (
                     "were minted with the old key. They keep renewing. For each of their tasks",

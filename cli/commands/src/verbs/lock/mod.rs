@@ -1,12 +1,14 @@
 //! `lock`, `unlock`, `lock list`, `lock show` and `rekey`.
 
 mod effect;
+mod server;
 
 use chancery_admin_client::channel::Channel;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::pages::Pages;
 use chancery_admin_client::session::{Common, Session, request};
+use chancery_admin_client::target::ServerFlag;
 use chancery_admin_client::{host_names, input, text};
 use chancery_api::chancery::lock::v1 as api;
 use chancery_api::chancery::lock::v1::locks_client::LocksClient;
@@ -21,14 +23,19 @@ use crate::view::{Named, View};
 /// The server also sends its first warnings as metadata, which the session has printed.
 const WARNINGS_IN_METADATA: usize = 5;
 
+const SERVER_HELP: &str = "A stolen server: its node ID, or DEPARTMENT/NODE. Removes it, and then replaces all keys as \
+    `rotate -compromised` does. A value of the form HOST:PORT names the cluster to call, as in other commands";
+
 /// `lock`.
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true,
+    mut_arg("server", |flag| flag.value_parser(ServerFlag::address_or_name).value_name("NODE").help_heading(None).help(SERVER_HELP)),
     after_help = "Examples:\n  \
     chancery lock -host web-1 -reason \"laptop stolen\"\n  \
     chancery lock -spiffeID spiffe://example.org/web -reason \"under review\" -for 4h\n  \
+    chancery lock -server payments/2 -reason \"disk stolen\"\n  \
     chancery lock -person alice@example.org -reason \"phished\"\n\n\
     It prints what the lock applies to, whom it interrupts, and what stays valid. It warns if nothing matches."
 )]
@@ -37,6 +44,12 @@ pub(crate) struct Lock {
     verb: Option<Verb>,
     #[command(flatten)]
     target: Target,
+    /// With -server: confirms that this other server is yours, although the thief may have added it; may be repeated
+    #[arg(long = "confirmServer", value_name = "NODE")]
+    confirmed_servers: Vec<String>,
+    /// With -server: revokes the old keys after two minutes, even if hosts or departments have not replaced their SVIDs
+    #[arg(long)]
+    force: bool,
     /// Why, for `lock list` and the audit log; required
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -63,7 +76,7 @@ enum Verb {
 /// `unlock`.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  chancery unlock -host web-1\n\n\
-    Credentials from before the lock are accepted again, unless their ID was rekeyed.")]
+    The SVIDs from before the lock of a host or a SPIFFE ID stay refused. Workloads get new ones.")]
 pub(crate) struct Unlock {
     #[command(flatten)]
     target: Target,
@@ -111,7 +124,7 @@ struct Target {
 }
 
 impl Lock {
-    pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+    pub(crate) fn run(mut self, host: &mut Host<'_>) -> Result<(), CliError> {
         if let Some(verb) = &self.verb {
             let (common, view) = match verb {
                 Verb::List(common) => (common, View::List),
@@ -119,9 +132,41 @@ impl Lock {
             };
             return Session::run(common, host, async |session| list(session, view).await);
         }
-        let target = self.target.message()?;
+        let target = self.target.message();
+        let mut servers = self.common.target.take_server_names();
+        if servers.len() + usize::from(target.is_ok()) != 1 {
+            return Err(CliError::Flags(
+                "name one of -host, -spiffeID, -person, and -server with a node ID or DEPARTMENT/NODE",
+            ));
+        }
+        match servers.is_empty() {
+            true if self.force || !self.confirmed_servers.is_empty() => {
+                return Err(CliError::Flags(
+                    "-force and -confirmServer need -server NODE",
+                ));
+            }
+            false if self.seconds.is_some() => {
+                return Err(CliError::Flags(
+                    "-server cannot be combined with -for, because a removal does not end",
+                ));
+            }
+            _ => {}
+        }
         let reason = self.reason.filter(|text| !text.trim().is_empty());
         let reason = reason.ok_or(CliError::Flags("say why with -reason TEXT"))?;
+        if let Some(name) = servers.pop() {
+            let message = api::LockServerRequest {
+                name,
+                reason,
+                confirmed: self.confirmed_servers,
+                force_after_seconds: self.force.then_some(120),
+                dry_run: self.dry_run,
+            };
+            return Session::run(&self.common, host, async |session| {
+                server::run(session, message).await
+            });
+        }
+        let target = target?;
         if self.seconds == Some(0) {
             return Err(CliError::Flags(
                 "-for must be longer than 0s; leave it out to lock until `unlock`",
@@ -226,7 +271,21 @@ fn print(session: &mut Session<'_, '_>, of: &api::Effect, dry_run: bool) -> Resu
     input::warn(
         of.warnings.get(WARNINGS_IN_METADATA..).unwrap_or_default(),
         session.host(),
-    )
+    )?;
+    match dry_run {
+        true => input::warn(&of.failures, session.host()),
+        false => fail_for(&of.failures),
+    }
+}
+
+fn fail_for(left: &[String]) -> Result<(), CliError> {
+    let lines = String::from_iter(left.iter().map(|what| format!("\n- {}", printable(what))));
+    match left.is_empty() {
+        true => Ok(()),
+        false => Err(CliError::Message(format!(
+            "the lock is not complete:{lines}"
+        ))),
+    }
 }
 
 async fn list(session: &mut Session<'_, '_>, view: View<'_>) -> Result<(), CliError> {

@@ -18,6 +18,9 @@ const BYTES_MAX: usize = 1 << 20;
 pub struct Enrolment {
     /// Name of the department.
     pub department: String,
+    /// Its prefix. Empty for an isolated department, and in files from 0.5.0 and earlier.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub prefix: String,
     /// Trust domain of the department's cluster.
     pub trust_domain: String,
     /// Trust domain of the parent; another one if the department is isolated.

@@ -216,6 +216,7 @@ impl Follower<'_> {
             .clone_from(&local.audit_checkpoints);
         AttachRequest {
             cluster_id: local.cluster_id,
+            past_cluster_ids: local.past_cluster_ids,
             audit_checkpoints: local.audit_checkpoints,
             name: self.parent.name.clone(),
             version: self.parent.version.clone(),

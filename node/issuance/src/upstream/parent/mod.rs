@@ -27,8 +27,22 @@ use super::{CLUSTER_METADATA, KeysInUse, Minted, ParentSettings, Upstream, Upstr
 pub use enrolment::Enrolment;
 use identity::Identity;
 
+/// A member that waits for the parent's admission.
+#[derive(Debug, Clone)]
+pub struct Applicant {
+    /// Its ID.
+    pub node_id: u64,
+    /// See [`chancery_raft_store::model::Member::parent_token`].
+    pub hidden_token: String,
+    /// See [`chancery_raft_store::model::Member::joined_through`].
+    pub joined_through: u64,
+}
+
+/// See [`LocalCluster::application`].
+pub type Application = watch::Sender<String>;
+
 /// What this cluster has recorded about itself.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct LocalCluster {
     /// Cluster id; empty before the cluster is founded.
     pub cluster_id: String,
@@ -53,6 +67,13 @@ pub struct LocalCluster {
     pub is_restored_here: bool,
     /// The latest checkpoints of the audit logs of its members.
     pub audit_checkpoints: Vec<chancery_api::chancery::audit::v1::Checkpoint>,
+    /// Its IDs before restores and recoveries.
+    pub past_cluster_ids: Vec<String>,
+    /// The members that wait for the parent's admission.
+    pub applicants: Vec<Applicant>,
+    /// Receives the hidden join token with which this node waits for it, and an empty text afterwards. `None` if
+    /// no other member could vouch for it.
+    pub application: Option<Application>,
 }
 
 /// Reads the current values. It is called often, so it must be fast.

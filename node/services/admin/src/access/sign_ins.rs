@@ -98,7 +98,12 @@ impl SignInsService {
     }
 
     /// Ends the valid sign-ins that `is_meant` selects. Returns their number.
-    async fn end(&self, actor: &Actor, is_meant: impl Fn(&SignIn) -> bool) -> Result<u64, Status> {
+    async fn end(
+        &self,
+        actor: &Actor,
+        may_be_stolen: bool,
+        is_meant: impl Fn(&SignIn) -> bool,
+    ) -> Result<u64, Status> {
         let state = &self.state;
         state.ensure_latest().await?;
         let row_keys: Vec<_> = {
@@ -112,8 +117,15 @@ impl SignInsService {
         if row_keys.is_empty() {
             return Ok(0);
         }
+        let may_be_stolen = may_be_stolen && state.local().cluster().is_upgraded();
         let outcome = state
-            .write(actor, Command::EndSignIns(EndSignIns { row_keys }))
+            .write(
+                actor,
+                Command::EndSignIns(EndSignIns {
+                    row_keys,
+                    may_be_stolen,
+                }),
+            )
             .await?;
         Ok(outcome
             .accepted()
@@ -226,7 +238,9 @@ impl SignIns for SignInsService {
     ) -> Result<Response<api::SignOutResponse>, Status> {
         let (actor, caller) = (permit(&request)?.actor(), key_caller(&request)?);
         let ended = self
-            .end(actor, |sign_in| sign_in.key_sha256 == caller.key_sha256())
+            .end(actor, false, |sign_in| {
+                sign_in.key_sha256 == caller.key_sha256()
+            })
             .await?;
         let response = Response::new(api::SignOutResponse {});
         Ok(if ended > 0 {
@@ -300,7 +314,7 @@ impl SignIns for SignInsService {
         let is_meant = |s: &SignIn| {
             s.id() == *id || s.subject == *subject || whole.as_ref() == Some(&s.subject)
         };
-        match self.end(actor, is_meant).await? {
+        match self.end(actor, true, is_meant).await? {
             0 => Err(Status::not_found(
                 "there is no such sign-in; see `chancery signin list`",
             )),

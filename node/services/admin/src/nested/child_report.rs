@@ -3,10 +3,11 @@
 use chancery_api::chancery::nested::v1::AttachRequest;
 use chancery_audit::{checkpoints_to_keep, of_downstream};
 use chancery_common_services::cluster_id::check_cluster_id;
+use chancery_department::clusters;
 use chancery_department::roots::newest_root;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::NoteChild;
-use chancery_raft_store::model::{BundleAuthority, Child, TrustedRoots};
+use chancery_raft_store::model::{BundleAuthority, Child, Succession, TrustedRoots};
 use tonic::Status;
 
 /// Seconds after which an unchanged report is recorded again, to update when the cluster was last
@@ -24,6 +25,7 @@ pub(super) struct ChildReport {
     x509_key_ids: Vec<String>,
     retired_x509_key_ids: Vec<String>,
     root_ids: Vec<String>,
+    past_cluster_ids: Vec<String>,
 }
 
 impl ChildReport {
@@ -34,6 +36,7 @@ impl ChildReport {
     pub(super) fn new(path: &str, request: AttachRequest) -> Result<Self, Status> {
         let invalid = |what: String| Err(Status::invalid_argument(what));
         check_cluster_id(&request.cluster_id)?;
+        crate::returns::check_past_ids(&request.past_cluster_ids)?;
         for (what, text) in [("name", &request.name), ("version", &request.version)] {
             let max = Child::TEXT_BYTES_MAX;
             if text.len() > max || text.chars().any(char::is_control) {
@@ -79,6 +82,7 @@ impl ChildReport {
             x509_key_ids: request.x509_key_ids,
             retired_x509_key_ids: request.retired_x509_key_ids,
             root_ids: request.root_ids,
+            past_cluster_ids: request.past_cluster_ids,
         })
     }
 
@@ -117,15 +121,32 @@ impl ChildReport {
             first_seen: 0,
             last_seen: 0,
             tainted_key_ids: Vec::new(),
+            standing: 0,
+            replaceable_until: 0,
             audit_checkpoints: if may_wait { &report } else { known }
                 .audit_checkpoints
                 .clone(),
             ..(**known).clone()
         };
-        same != report
+        self.changes_standing(directory, known, now)
+            || same != report
             || known.last_seen + CONTACT_INTERVAL <= now
             || self.drops_keys(directory, now)
             || self.changes_cas(directory, now)
+    }
+
+    fn changes_standing(&self, directory: &Directory, known: &Child, now: i64) -> bool {
+        !known.is_current()
+            && self.succession(directory, now).is_some_and(|succession| {
+                let recorded = Vec::from_iter(directory.children_of(&known.path));
+                succession.decide(&self.child, &recorded, now).0 != known.standing()
+            })
+    }
+
+    fn succession(&self, directory: &Directory, now: i64) -> Option<Succession> {
+        let succession =
+            || clusters::succession(directory, &self.child, &self.past_cluster_ids, now);
+        directory.cluster().is_upgraded().then(succession)
     }
 
     /// Whether the bundle has keys that the cluster published and no longer reports.
@@ -148,6 +169,7 @@ impl ChildReport {
         let cas = self.changes_cas(directory, now);
         NoteChild {
             child: Some(self.record(directory, node_id)),
+            succession: self.succession(directory, now),
             reports_jwt_keys: drops_keys,
             jwt_key_ids: if drops_keys {
                 self.jwt_key_ids.clone()

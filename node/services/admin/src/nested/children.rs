@@ -8,12 +8,12 @@ use chancery_api::chancery::cluster::v1 as api;
 use chancery_audit::events;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_common_services::status;
-use chancery_department::health;
 use chancery_department::roots::lacks_root;
+use chancery_department::{clusters, health};
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Command, RetireChild};
-use chancery_raft_store::model::{Child, DownstreamCa};
+use chancery_raft_store::model::{Child, ChildStanding, DownstreamCa};
 use tonic::Status;
 
 /// CA certificates listed per server: those that expire last.
@@ -55,6 +55,12 @@ fn child_servers(directory: &Directory, now: i64) -> BTreeMap<ChildName, ChildSe
             all.entry(name).or_default().cas.push(Arc::clone(ca));
         }
     }
+    all.retain(|_, server| {
+        server
+            .child
+            .as_ref()
+            .is_none_or(|child| child.standing() != ChildStanding::Retired)
+    });
     all
 }
 
@@ -78,6 +84,13 @@ pub(crate) fn list(
                 .map(|record| health::reports(directory, record, now))
                 .unwrap_or_default(),
             spiffe_id: format!("spiffe://{trust_domain}{path}"),
+            standing: match child.standing() {
+                ChildStanding::Current | ChildStanding::Retired => "",
+                ChildStanding::Replaced => "replaced",
+                ChildStanding::Waiting => "waiting",
+                ChildStanding::Contested => "contested",
+            }
+            .to_owned(),
             has_entry: directory.downstream_entry(&path).is_some(),
             lacks_root: server.child.is_some() && lacks_root(directory, &child),
             cluster_id,
@@ -113,12 +126,16 @@ pub(crate) async fn retire(
     let (path, cluster_id, cas) = {
         let directory = state.local();
         let (path, cluster_id) = find(trust_domain, &child_servers(&directory, now), wanted)?;
-        if let Some(entry) = directory.downstream_entry(&path) {
+        if let Some(entry) = directory
+            .downstream_entry(&path)
+            .filter(|_| wanted != cluster_id || !directory.cluster().is_upgraded())
+        {
             return Err(Status::failed_precondition(format!(
                 "entry {} still makes spiffe://{trust_domain}{path} a downstream server; delete the entry first",
                 entry.id
             )));
         }
+        check_not_needed(&directory, &path, &cluster_id, now)?;
         let held = |ca: &&Arc<DownstreamCa>| {
             (&ca.caller_path, &ca.cluster_id) == (&path, &cluster_id)
                 && directory.is_trusted(ca, now)
@@ -156,6 +173,31 @@ pub(crate) async fn retire(
         ca_until,
         authority_ids,
     })
+}
+
+/// Retiring cannot be undone, so it refuses a running cluster unless another one is there to take over.
+fn check_not_needed(
+    directory: &Directory,
+    path: &str,
+    cluster_id: &str,
+    now: i64,
+) -> Result<(), Status> {
+    let is_running = |child: &Child| clusters::reported_at(directory, child, now).is_some();
+    let mut running = directory
+        .children_of(path)
+        .filter(|child| is_running(child));
+    match (running.next(), running.next()) {
+        (Some(only), None)
+            if only.cluster_id == cluster_id
+                && only.is_current()
+                && directory.downstream_entry(path).is_some() =>
+        {
+            Err(Status::failed_precondition(format!(
+                "the cluster {cluster_id} is running, and no other has its SPIFFE ID; stop it first, or run `chancery department retire`"
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Finds the server with this cluster ID or SPIFFE ID.

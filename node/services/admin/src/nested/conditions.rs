@@ -3,6 +3,7 @@
 //! The record of a cluster names the node that it is attached to. That node reports within seconds
 //! that the stream has ended. If that node is down too, the leader reports the missing contact.
 
+use chancery_conditions::catalogue::server::DEPARTMENT_CLUSTER_CONTESTED;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use chancery_conditions::catalogue::authorities::{
 };
 use chancery_department::health;
 use chancery_department::roots::lacks_root;
-use chancery_raft_store::model::{BundleBounds, Child, ChildHealth};
+use chancery_raft_store::model::{BundleBounds, Child, ChildHealth, ChildStanding};
 use chancery_raft_store::{Actor, Command, Directory};
 use chancery_telemetry::rfc3339;
 
@@ -27,6 +28,9 @@ const REATTACH: Duration = Duration::from_secs(4);
 const STARTING: Duration = Duration::from_secs(30);
 /// Seconds without a recorded contact after which a cluster is attached to no node.
 const SILENT_AFTER: i64 = CONTACT_INTERVAL + 60;
+
+/// Seconds within which this node notices that the predecessor of a restored cluster has gone.
+const SUCCESSOR_WAITS: i64 = 20;
 
 /// Keeps the conditions current, and records the health of a detached cluster as unknown. Never returns.
 pub(super) async fn report(state: StateHandle, clusters: ChildClusters) {
@@ -47,7 +51,17 @@ pub(super) async fn report(state: StateHandle, clusters: ChildClusters) {
         let outdated = {
             let directory = state.local();
             let children = directory.children().map(|child| &**child);
-            let mut detached = expected(children.filter(|c| is_detached(c)).collect(), &directory);
+            let mut detached = Vec::from_iter(children.filter(|child| {
+                child.is_current()
+                    && is_detached(child)
+                    && directory.downstream_entry(&child.path).is_some()
+            }));
+            let others = directory
+                .children()
+                .filter(|child| !child.is_current() && clusters.is_attached(child));
+            DEPARTMENT_CLUSTER_CONTESTED.replace(others.filter_map(|child| {
+                Some((child.cluster_id.clone(), contested(child, &directory, now)?))
+            }));
             let ids: BTreeSet<_> = detached.iter().map(|child| &child.cluster_id).collect();
             since.retain(|id, _| ids.contains(id));
             detached.retain(|child| {
@@ -86,21 +100,23 @@ fn unknown_health(child: &Child, directory: &Directory, now: i64) -> Option<Chil
     health::as_unknown(last, now).filter(|_| age >= REATTACH)
 }
 
-/// Keeps the clusters that still have their entry, and were not replaced by one with the same SPIFFE
-/// ID, as after a restore.
-fn expected<'a>(mut children: Vec<&'a Child>, directory: &Directory) -> Vec<&'a Child> {
-    let mut newest: BTreeMap<&str, i64> = children.iter().map(|c| (&*c.path, 0)).collect();
-    for other in directory.children() {
-        if let Some(first_seen) = newest.get_mut(&*other.path) {
-            *first_seen = other.first_seen.max(*first_seen);
-        }
-    }
-    children.retain(|child| {
-        let newest = newest.get(&*child.path).copied().unwrap_or(0);
-        let is_replaced = newest > child.first_seen && newest >= child.last_seen;
-        !is_replaced && directory.downstream_entry(&child.path).is_some()
-    });
-    children
+/// The cause of `department_cluster_contested` for a cluster that is attached although it does not count.
+fn contested(child: &Child, directory: &Directory, now: i64) -> Option<String> {
+    let current = directory
+        .children_of(&child.path)
+        .find(|other| other.is_current())?;
+    let what = match child.standing() {
+        ChildStanding::Current | ChildStanding::Retired => return None,
+        ChildStanding::Waiting if now < child.first_seen + SUCCESSOR_WAITS => return None,
+        ChildStanding::Replaced => "was replaced by it, but reports again",
+        ChildStanding::Waiting | ChildStanding::Contested => "reports too",
+    };
+    Some(format!(
+        "department {} has the cluster {}; the cluster {} {what}, and gets no CA certificate",
+        name(current),
+        current.cluster_id,
+        child.cluster_id
+    ))
 }
 
 fn name(child: &Child) -> &str {
@@ -172,7 +188,7 @@ fn near_key_limit(directory: &Directory, now: i64) -> Vec<(String, String)> {
 
 #[cfg(test)]
 mod tests {
-    use chancery_raft_store::model::{AuthorityKind, BundleAuthority, Entry};
+    use chancery_raft_store::model::{AuthorityKind, BundleAuthority};
     use chancery_raft_store::view::Table;
     use prost::Message;
 
@@ -181,38 +197,6 @@ mod tests {
     fn put(directory: &mut Directory, table: Table, key: &[u8], row: &impl Message) {
         let row = row.encode_to_vec();
         directory.absorb_row(&table.key(key), Some(&row)).unwrap();
-    }
-
-    #[test]
-    fn expected_without_entry_or_after_replacement_is_dropped() {
-        let is_expected =
-            |child: &Child, directory: &Directory| expected(vec![child], directory).len() == 1;
-        let mut directory = Directory::default();
-        let child = |cluster_id: &str, first_seen| Child {
-            path: "/a".into(),
-            cluster_id: cluster_id.into(),
-            first_seen,
-            last_seen: first_seen + 100,
-            ..Child::default()
-        };
-        assert!(!is_expected(&child("1", 0), &directory));
-        let entry = Entry {
-            id: "e".into(),
-            sequence: 1,
-            spiffe_path: "/a".into(),
-            downstream: true,
-            ..Entry::default()
-        };
-        put(&mut directory, Table::Entries, b"e", &entry);
-        put(&mut directory, Table::Children, b"/a\x002", &child("2", 50));
-        assert!(is_expected(&child("1", 0), &directory), "both ran at once");
-        put(
-            &mut directory,
-            Table::Children,
-            b"/a\x003",
-            &child("3", 200),
-        );
-        assert!(!is_expected(&child("1", 0), &directory));
     }
 
     #[test]

@@ -84,6 +84,7 @@ impl Estate for NestedService {
             actor,
             requests,
             sent: None,
+            cluster_id: String::new(),
             health: None,
             membership: None,
             bundle: None,
@@ -129,6 +130,8 @@ struct EstateStream {
     sent: Option<api::AttachResponse>,
     /// `None` if the cluster does not understand changes of bundles.
     sent_bundles: Option<SentBundles>,
+    /// As in the last report.
+    cluster_id: String,
     /// The last report, until it is recorded.
     health: Option<ChildHealth>,
     /// The last members, until all removals are recorded.
@@ -201,6 +204,11 @@ impl EstateStream {
         self.read_from = Instant::now() + INTERVAL;
         let path = self.counted.path();
         self.health = health::record(path, request.clusters);
+        self.cluster_id = self
+            .health
+            .as_ref()
+            .map(|health| health.cluster_id.clone())
+            .unwrap_or_default();
         self.membership = request.membership;
         let department = self
             .service
@@ -236,7 +244,8 @@ impl EstateStream {
             let is_active = directory
                 .departments()
                 .of_server(path)
-                .is_some_and(|d| !d.suspended);
+                .is_some_and(|d| !d.suspended)
+                && chancery_department::clusters::counts(&directory, path, &self.cluster_id);
             let bundle = self
                 .bundle
                 .as_ref()
@@ -254,7 +263,11 @@ impl EstateStream {
                 .membership
                 .as_ref()
                 .and_then(|reported| returns::next_removal(&directory, path, reported));
-            self.membership.take_if(|_| removal.is_none());
+            // A restored cluster reports before it counts, and only then are its predecessor's nodes removed.
+            let is_settled = directory
+                .child(path, &self.cluster_id)
+                .is_some_and(|own| own.is_current());
+            self.membership.take_if(|_| removal.is_none() && is_settled);
             (bundle, self.health.clone().filter(is_known), removal)
         };
         for command in bundle

@@ -13,6 +13,7 @@ pub(super) mod children;
 mod conditions;
 pub(super) mod estate;
 
+use chancery_raft_store::model::ChildStanding;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -97,6 +98,9 @@ impl Nested for NestedService {
         let report = ChildReport::new(&path, first)?;
         let began = Stopwatch::start();
         self.state.ensure_fresh().await?;
+        if is_retired(&self.state.local(), &path, report.cluster_id()) {
+            return Err(refused(Refusal::ClusterRetired, "cluster"));
+        }
         // Without a quorum the bundle is sent as unconfirmed.
         let is_confirmed = self.state.barrier(BARRIER_TIMEOUT).await.is_ok();
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
@@ -210,9 +214,11 @@ impl Attachment {
         let read = |directory: &Directory| {
             // The cluster clock, as it will be when the command is applied.
             let now = own_ms.max(directory.cluster().clock_ms).div_euclid(1000);
-            self.report.must_be_recorded(directory, node_id, now)
+            (!is_retired(directory, self.stream.path(), self.report.cluster_id()))
+                .then(|| self.report.must_be_recorded(directory, node_id, now))
         };
-        self.authorization.read(read).await.map_err(|_| {
+        let checked = self.authorization.read(read).await.ok().flatten();
+        checked.ok_or_else(|| {
             Status::unavailable("the caller's authorization has changed; attach again")
         })
     }
@@ -287,6 +293,12 @@ impl Attachment {
         }
         self.record_from = Instant::now() + RECORD_RETRY;
     }
+}
+
+fn is_retired(directory: &Directory, path: &str, cluster_id: &str) -> bool {
+    directory
+        .child(path, cluster_id)
+        .is_some_and(|child| child.standing() == ChildStanding::Retired)
 }
 
 fn rebalanced() -> Status {

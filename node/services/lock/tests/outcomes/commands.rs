@@ -30,6 +30,8 @@ pub(crate) fn meaning(command: &Command) -> Meaning {
         | C::Bind(_)
         | C::CreateSignIn(_)
         | C::CreateInvitation(_)
+        | C::CreateNodeToken(_)
+        | C::RegisterLastingKey(_)
         | C::RedeemInvitation(_) => Meaning::Grants,
         C::SetLocks(_)
         | C::BanAgent(_)
@@ -75,9 +77,12 @@ pub(crate) fn meaning(command: &Command) -> Meaning {
         | C::RetireChild(_) => Meaning::NotModelled,
         // The cluster's own servers, and dates that go back.
         C::AdmitMember(_)
-        | C::CreateNodeToken(_)
         | C::ChangeMembers(_)
         | C::RemoveMember(_)
+        | C::RemoveStolenMember(_)
+        | C::ReportStolenServer(_)
+        | C::SetParentToken(_)
+        | C::Vouch(_)
         | C::SetClock(_)
         | C::UndoClockJump(_) => Meaning::NotModelled,
         // Other ways to change entries, agents and roles.
@@ -86,6 +91,7 @@ pub(crate) fn meaning(command: &Command) -> Meaning {
         | C::UpdateDepartment(_)
         | C::AttestNewAgent(_)
         | C::ActivateAgents(_)
+        | C::SetHostGroup(_)
         | C::SetReturnWindow(_)
         | C::Unbind(_)
         | C::EndSignIns(_)
@@ -97,6 +103,7 @@ pub(crate) fn meaning(command: &Command) -> Meaning {
         | C::PruneBundle(_)
         | C::PruneAuthorities(_)
         | C::PruneHolders(_)
+        | C::PruneFormerEntries(_)
         | C::PruneChildren(_) => Meaning::NotModelled,
         C::Found(_)
         | C::AnnounceMember(_)

@@ -53,7 +53,7 @@ fn withdrawals_in_random_histories_stop_the_thief() {
         Some(seed) => seed..seed + 1,
         None => 0..variable("CHANCERY_MODEL_SEEDS").unwrap_or(SEEDS),
     };
-    let (mut failed, mut checks) = (BTreeMap::<_, Vec<_>>::new(), [0; 3]);
+    let (mut failed, mut checks) = (BTreeMap::<_, Vec<_>>::new(), [0; 5]);
     for seed in seeds.clone() {
         let world = World::after(&steps::of_seed(seed));
         checks = std::array::from_fn(|property| checks[property] + world.checks[property]);

@@ -12,8 +12,8 @@ use chancery_raft_store::command::*;
 use chancery_raft_store::epoch::{self, EpochParameters};
 use chancery_raft_store::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Binding, BundleAuthority, Department,
-    DownstreamCa, Entry, EpochEnd, Invitation, Invited, JoinToken, Limits, Lock, LockKind, Origin,
-    OriginKind, Policy, Role, Selector, SignIn,
+    DownstreamCa, Entry, EpochEnd, Invitation, Invited, JoinToken, Limits, Lock, LockKind,
+    NameClaim, Naming, NodeToken, Origin, OriginKind, Policy, Role, Selector, SignIn,
 };
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::standing::{self, IdRights};
@@ -29,6 +29,7 @@ use crate::steps::{
 use crate::wallet::{Credential, Kind};
 
 pub(crate) const ROOT: &str = "spiffe://example.org";
+const GUEST: &str = "guest";
 const HOUR: i64 = 3_600;
 const DAY: i64 = 24 * HOUR;
 const X509: i32 = AuthorityKind::X509 as i32;
@@ -151,10 +152,16 @@ fn token(cluster: &mut Cluster, kind: Kind, path: &str) -> (Credential, Entry) {
     )
 }
 
-fn join_token(cluster: &mut Cluster, name: &str) -> (Credential, CreateJoinToken) {
+fn join_token(cluster: &mut Cluster, name: &str, naming: Naming) -> (Credential, CreateJoinToken) {
     let (new, alias) = token(cluster, Kind::JoinToken, name);
     let token = token_of_agent(&new.name).map(|sha256| JoinToken {
         sha256,
+        name: Some(Box::new(NameClaim {
+            alias_id: alias.id.to_string(),
+            naming: naming.into(),
+            machine: new.digest(),
+            ..Default::default()
+        })),
         ..Default::default()
     });
     (
@@ -175,6 +182,7 @@ fn invite(
     principal: Option<Principal>,
 ) -> Result<Credential, Refusal> {
     let (invited, name, count) = match kind {
+        Kind::AdminInvitation if principal.is_some() => (Invited::Admin, GUEST, 1),
         Kind::AdminInvitation => (Invited::Admin, PERSON, 1),
         _ => (Invited::Host, GROUP_NAME, 5),
     };
@@ -222,7 +230,15 @@ fn add_to_bundle(
 pub(crate) fn provide(cluster: &mut Cluster, by: By, who: Who) -> Result<Vec<Credential>, Refusal> {
     Ok(match who {
         Who::TokenHost => {
-            let (new, command) = join_token(cluster, HOST_NAME);
+            let (new, command) = join_token(
+                cluster,
+                HOST_NAME,
+                if by == By::Administrator {
+                    Naming::Replacement
+                } else {
+                    Naming::Single
+                },
+            );
             cluster.write_as(principal(by), Command::CreateJoinToken(command))?;
             vec![new]
         }
@@ -314,6 +330,12 @@ pub(crate) fn is_accepted(cluster: &Cluster, held: &Credential) -> bool {
                     && standing::check(directory, standing::Credential::SignInKey(&held.digest()))
                         .is_ok()
             }
+            Kind::NodeToken => {
+                directory
+                    .pending(&[], usize::MAX, |open| open.sha256 == held.digest())
+                    .len()
+                    == 1
+            }
             Kind::DownstreamCa => is_trusted(cluster, &held.signer),
             Kind::PublishedJwtKey => is_trusted(cluster, &held.name),
             _ => false,
@@ -336,7 +358,7 @@ pub(crate) fn exchange(cluster: &mut Cluster, held: &Credential) -> Vec<Credenti
         Kind::X509popKey => vec![attest_by_key(cluster, held, "x509pop")],
         Kind::KubeletKey => vec![attest_by_key(cluster, held, "k8s_psat")],
         Kind::HostInvitation => {
-            let (new, command) = join_token(cluster, &held.name);
+            let (new, command) = join_token(cluster, &held.name, Naming::Group);
             vec![
                 cluster
                     .write(redeem(&new, Redemption::Host(command)))
@@ -370,7 +392,7 @@ pub(crate) fn exchange(cluster: &mut Cluster, held: &Credential) -> Vec<Credenti
                     .map(|()| new),
             ]
         }
-        Kind::AgentSvid => as_agent(cluster, held),
+        Kind::AgentSvid | Kind::LastingKey => as_agent(cluster, held),
         _ if !is_accepted(cluster, held) => Vec::new(),
         Kind::Svid => as_workload(cluster, held),
         Kind::SignIn => {
@@ -378,12 +400,7 @@ pub(crate) fn exchange(cluster: &mut Cluster, held: &Credential) -> Vec<Credenti
                 sign_in: sign_in(held).sign_in.row_key(),
                 ..Default::default()
             };
-            vec![invite(
-                cluster,
-                Kind::HostInvitation,
-                &held.name,
-                Some(principal),
-            )]
+            as_person(cluster, &held.name, &principal)
         }
         Kind::DownstreamCa | Kind::PublishedJwtKey => vec![Ok(credential(
             cluster,
@@ -391,7 +408,7 @@ pub(crate) fn exchange(cluster: &mut Cluster, held: &Credential) -> Vec<Credenti
             "for any ID",
             HOUR,
         ))],
-        Kind::SelfIssued => Vec::new(),
+        Kind::SelfIssued | Kind::NodeToken => Vec::new(),
     };
     results.into_iter().flatten().collect()
 }
@@ -480,11 +497,17 @@ fn as_agent(cluster: &mut Cluster, held: &Credential) -> Vec<Result<Credential, 
         ..Default::default()
     };
     if !is_accepted(cluster, held) {
+        let is_lasting = held.kind == Kind::LastingKey;
         let proof = ReturnProof {
             key_sha256: held.digest(),
-            signed_at: is_trusted(cluster, &held.signer).then_some(held.issued_at),
+            signed_at: (!is_lasting && is_trusted(cluster, &held.signer)).then_some(held.issued_at),
             expires_at: held.expires_at,
             default_return_within: 7 * 86_400,
+            lasting_key: if is_lasting {
+                held.digest()
+            } else {
+                Vec::new()
+            },
         };
         return vec![
             cluster
@@ -493,7 +516,21 @@ fn as_agent(cluster: &mut Cluster, held: &Credential) -> Vec<Result<Credential, 
         ];
     }
     cluster.write(Command::NoteHolders(holder(&new))).unwrap();
-    let mut results = vec![cluster.write(Command::RenewAgent(renewal)).map(|()| new)];
+    let mut results = Vec::new();
+    if token_of_agent(&held.name).is_some() {
+        let key = credential(cluster, Kind::LastingKey, &held.name, 365 * DAY);
+        let command = RegisterLastingKey {
+            path: held.name.clone(),
+            key_sha256: key.digest(),
+            caller_serial: held.number.to_string(),
+        };
+        results.push(
+            cluster
+                .write(Command::RegisterLastingKey(command))
+                .map(|()| key),
+        );
+    }
+    results.push(cluster.write(Command::RenewAgent(renewal)).map(|()| new));
     for entry in cluster.directory.served_entries(&held.name) {
         if standing::may_issue_to_agent(&cluster.directory, &held.name, &entry).is_some() {
             results.push(Ok(credential(
@@ -504,6 +541,39 @@ fn as_agent(cluster: &mut Cluster, held: &Credential) -> Vec<Result<Credential, 
             )));
         }
     }
+    results
+}
+
+/// Imitates every command with which a person opens a way in.
+fn as_person(
+    cluster: &mut Cluster,
+    subject: &str,
+    principal: &Principal,
+) -> Vec<Result<Credential, Refusal>> {
+    let (join, join_command) = join_token(cluster, GROUP_NAME, Naming::Shared);
+    let node = credential(cluster, Kind::NodeToken, "server", 600);
+    let node_command = CreateNodeToken {
+        token: Some(NodeToken {
+            sha256: node.digest(),
+            ..Default::default()
+        }),
+        ttl: 600,
+    };
+    let mut results = Vec::from(
+        [
+            (join, Command::CreateJoinToken(join_command)),
+            (node, Command::CreateNodeToken(node_command)),
+        ]
+        .map(|(new, command)| {
+            cluster
+                .write_as(Some(principal.clone()), command)
+                .map(|()| new)
+        }),
+    );
+    results.extend(
+        [Kind::AdminInvitation, Kind::HostInvitation]
+            .map(|kind| invite(cluster, kind, subject, Some(principal.clone()))),
+    );
     results
 }
 

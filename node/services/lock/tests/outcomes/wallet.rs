@@ -16,6 +16,9 @@ pub(crate) enum Kind {
     X509popKey,
     KubeletKey,
     AgentSvid,
+    /// On the disk of a host with a join token, and in each old copy of it.
+    LastingKey,
+    NodeToken,
     Svid,
     SignIn,
     DownstreamCa,

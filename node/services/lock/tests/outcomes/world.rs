@@ -1,4 +1,4 @@
-//! Runs steps, and checks the three properties after each.
+//! Runs steps, and checks the five properties after each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,13 +57,15 @@ pub(crate) struct World {
     abilities: BTreeSet<Ability>,
     withdrawals: Vec<Withdrawal>,
     backup: Option<Backup>,
+    /// The length of the log after the latest restore.
+    restored_at: Option<usize>,
     printed: Vec<Effect>,
     steps: usize,
     trace: Vec<String>,
     /// The first of each sort.
     pub(crate) violations: BTreeMap<String, Violation>,
     /// How often each property had something to check.
-    pub(crate) checks: [usize; 3],
+    pub(crate) checks: [usize; 5],
 }
 
 /// The name of an enum's variant.
@@ -91,6 +93,7 @@ impl World {
     fn step(&mut self, step: &Step, indent: &str) -> bool {
         self.trace.push(format!("{indent}{step:?}"));
         let (outside, log_length) = (self.received_outside(), self.cluster.log.len());
+        let served = self.served_to_bystanders(step);
         let withdrawal = match self.run(step) {
             Ok(withdrawal) => withdrawal,
             Err(refusal) => {
@@ -116,6 +119,8 @@ impl World {
             self.check_editor_stays_inside(step, &outside);
         }
         self.check_refusals_last(step, withdrawal);
+        self.check_bystanders_work(step, &served);
+        self.check_lasting_keys_rest(step);
         true
     }
 
@@ -203,7 +208,7 @@ impl World {
             // New entries and new hosts may give an ID again, unless the withdrawal is about that very name.
             new.refused.retain(|ability| match (ability, &new.cause) {
                 // A rotation stops no host. One returns with its key, as soon as returns are allowed.
-                (Ability::Use(_, Kind::AgentSvid, _), Cause::Rotation) => false,
+                (Ability::Use(_, Kind::AgentSvid | Kind::LastingKey, _), Cause::Rotation) => false,
                 (Ability::Use(..), _) => true,
                 (Ability::Get(_, path), Cause::Lock(LockKind::Id, id)) => id[ROOT.len()..] == *path,
                 (Ability::Get(_, path), Cause::Lock(LockKind::Host, _)) => {
@@ -229,6 +234,92 @@ impl World {
                     variant(step)
                 ),
                 what,
+            );
+        }
+    }
+
+    /// Property 4. A host that the step does not name gets the same IDs as before, in SVIDs that are accepted.
+    fn check_bystanders_work(
+        &mut self,
+        step: &Step,
+        before: &BTreeMap<u64, (Credential, BTreeSet<String>)>,
+    ) {
+        for (held, paths) in before.values() {
+            self.checks[3] += 1;
+            let lost = paths - &self.served_for(held);
+            if !lost.is_empty() {
+                self.violated(
+                    format!("property 4: {} stops another host", variant(step)),
+                    format!("{} has lost {lost:?}", held.label()),
+                );
+            }
+        }
+    }
+
+    /// By number, the SVIDs of the agents that a step against a host or a person must not disturb, with what each gets.
+    fn served_to_bystanders(&self, step: &Step) -> BTreeMap<u64, (Credential, BTreeSet<String>)> {
+        let target = match step {
+            Step::Lock(_, Target::Id(_), _) => return BTreeMap::new(),
+            Step::Lock(_, target, _) | Step::Unlock(_, target) => {
+                self.resolve(target).map(|(_, name)| name)
+            }
+            Step::Ban(_, who) | Step::Evict(_, who) => self.agent(*who),
+            Step::Rekey(path) => Ok(path.clone()),
+            _ => return BTreeMap::new(),
+        };
+        let target = target.unwrap_or_default();
+        // A lock takes 2 s.
+        let is_bystander = |held: &&Credential| {
+            held.kind == Kind::AgentSvid
+                && !target.ends_with(&held.name)
+                && held.expires_at > self.cluster.now + 2
+                && product::is_accepted(&self.cluster, held)
+        };
+        let bystanders = self.wallets.values().flatten().filter(is_bystander);
+        bystanders
+            .map(|held| (held.number, (held.clone(), self.served_for(held))))
+            .collect()
+    }
+
+    fn served_for(&self, agent: &Credential) -> BTreeSet<String> {
+        let mut cluster = self.cluster.copy();
+        let mut new = product::exchange(&mut cluster, agent);
+        new.retain(|new| new.kind == Kind::Svid && product::is_accepted(&cluster, new));
+        new.into_iter().map(|new| new.name).collect()
+    }
+
+    /// Property 5. A lasting key yields something only after a restore and `AllowReturns`, until its host calls.
+    fn check_lasting_keys_rest(&mut self, step: &Step) {
+        let log = Vec::from_iter(self.cluster.log.iter().flat_map(|p| &p.command));
+        let since_restore = self.restored_at.map(|at| &log[at..]);
+        let is_open = |path: &str| {
+            since_restore.is_some_and(|commands| {
+                commands
+                    .iter()
+                    .any(|c| matches!(c, Command::AllowReturns(_)))
+                    && !commands
+                        .iter()
+                        .any(|c| matches!(c, Command::RenewAgent(renewal) if renewal.path == path))
+            })
+        };
+        let mut broken = Vec::new();
+        for (who, wallet) in &self.wallets {
+            for held in wallet
+                .iter()
+                .filter(|held| held.kind == Kind::LastingKey && !is_open(&held.name))
+            {
+                self.checks[4] += 1;
+                broken.extend(
+                    self.abilities
+                        .contains(&Ability::Use(*who, held.kind, held.number))
+                        .then(|| held.label()),
+                );
+            }
+        }
+        for label in broken {
+            self.violated(
+                format!("property 5: a lasting key works after {}", variant(step)),
+                label,
             );
         }
     }
@@ -451,6 +542,7 @@ impl World {
             Step::Restore => {
                 let backup = self.backup.as_ref().ok_or(Refusal::NotFound)?;
                 product::restore(&mut self.cluster, backup);
+                self.restored_at = Some(self.cluster.log.len());
                 // As the runbook says: the old backup cannot verify the events of the new cluster.
                 self.backup = Some(self.cluster.backup());
             }

@@ -313,6 +313,12 @@ async fn sign(
             .map(drop)
             .map_err(|refusal| match refusal {
                 Refusal::AgentBanned => banned_error(),
+                Refusal::HostNameTaken | Refusal::HostNameLocked | Refusal::HostNameIsGroup => {
+                    Status::permission_denied(format!(
+                        "failed to attest: {}",
+                        status::refused(refusal, "the name of this token").message()
+                    ))
+                }
                 Refusal::AlreadyExists => already_attested(&params.attestor, attestation.id.path()),
                 refusal => status::refused(refusal, "agent"),
             })
@@ -496,6 +502,7 @@ fn verify_used_token(
     let proof = ReturnProof {
         key_sha256,
         signed_at: None,
+        lasting_key: Vec::new(),
         expires_at: agent.expires_at,
         default_return_within: service.return_within,
     };

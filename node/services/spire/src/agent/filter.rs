@@ -142,6 +142,8 @@ mod tests {
             agent_version: "1.2.3".into(),
             origin: None,
             downstream_keys: Vec::new(),
+            lasting_key: Vec::new(),
+            machine: Vec::new(),
         }
     }
 

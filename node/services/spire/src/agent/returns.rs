@@ -10,11 +10,14 @@ use chancery_attest::signed_here::signed_here;
 use chancery_base::environment::random;
 use chancery_client::attest::last_svid;
 use chancery_common_services::status;
+use chancery_conditions::catalogue::server::HOST_KEY_COPIED;
+use chancery_department::sight::Sight;
 use chancery_identity::csr::Csr;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::key::{PublicKey, SignatureAlgorithm};
 use chancery_identity::pem;
 use chancery_identity::x509_svid::{Purpose, read_svid, verify_chain};
+use chancery_inspect::host_names::host_name;
 use chancery_issuance::issue::BACKDATE_SECONDS;
 use chancery_raft_store::command::ReturnProof;
 use chancery_raft_store::model::{AuthorityKind, AuthorityStatus};
@@ -23,6 +26,9 @@ use tonic::Status;
 
 use super::attest::CallInfo;
 use super::{AgentService, renew};
+
+/// How long `host_key_copied` lasts after the copy's last attempt.
+const COPY_REPORTED_FOR: std::time::Duration = std::time::Duration::from_secs(3_600);
 
 /// Verifies that the caller has the key of the SVID in `payload`. Returns the agent that it names.
 pub(super) async fn verify(
@@ -54,15 +60,46 @@ pub(super) async fn verify(
         .map_err(|_| {
             Status::permission_denied("the key of the last SVID did not sign the challenge")
         })?;
+    let lasting_key = verify_lasting_key(payload, csr, caller).await?;
     let signed_at = svid.not_before.saturating_add(BACKDATE_SECONDS);
     service.state.ensure_latest().await?;
+    let is_on_record = service
+        .state
+        .local()
+        .agent(svid.id.path())
+        .is_some_and(|agent| agent.lasting_key == lasting_key);
     let proof = ReturnProof {
+        lasting_key: if is_on_record {
+            lasting_key
+        } else {
+            Vec::new()
+        },
         key_sha256: sha256(&svid.public_key),
         signed_at: is_of_trusted_authority(service, &chain, signed_at).then_some(signed_at),
         expires_at: svid.not_after,
         default_return_within: service.return_within,
     };
     Ok((svid.id, proof))
+}
+
+/// SHA-256 of the lasting key in the payload, once it has answered a second challenge; empty if there is none.
+async fn verify_lasting_key(
+    payload: &[u8],
+    csr: &[u8],
+    caller: &mut dyn Challenger,
+) -> Result<Vec<u8>, Status> {
+    let Some(key) = last_svid::lasting_key_in(payload) else {
+        return Ok(Vec::new());
+    };
+    let nonce = random();
+    let signature = caller.challenge(nonce.to_vec()).await?;
+    key.verify(
+        SignatureAlgorithm::EcdsaSha256,
+        &last_svid::message(&nonce, csr),
+        &signature,
+    )
+    .map_err(|_| Status::permission_denied("the lasting key did not sign the challenge"))?;
+    Ok(sha256(&key))
 }
 
 /// Signs the next SVID of an agent that has proved its key, if it may return.
@@ -73,7 +110,7 @@ pub(super) async fn sign(
     csr: &[u8],
     proof: ReturnProof,
 ) -> Result<AttestationResult, Status> {
-    check(service, agent, &proof)?;
+    check(service, agent, &proof, call.address)?;
     let actor = Actor {
         id: agent.to_string(),
         ..call.actor.clone()
@@ -87,7 +124,12 @@ pub(super) async fn sign(
 }
 
 /// Refuses a return before an SVID is signed. The command checks again.
-fn check(service: &AgentService, id: &SpiffeId, proof: &ReturnProof) -> Result<(), Status> {
+fn check(
+    service: &AgentService,
+    id: &SpiffeId,
+    proof: &ReturnProof,
+    address: Option<std::net::SocketAddr>,
+) -> Result<(), Status> {
     let now = service.state.earlier_clock();
     let directory = service.state.local();
     directory
@@ -101,6 +143,13 @@ fn check(service: &AgentService, id: &SpiffeId, proof: &ReturnProof) -> Result<(
             agent.check_return(proof, directory.cluster(), entry.map(AsRef::as_ref), now)
         })
         .inspect_err(|refusal| {
+            if *refusal == Refusal::ReturnKeyUnknown && !proof.lasting_key.is_empty() {
+                let name = host_name(&directory, &Sight::default(), id.path());
+                let from =
+                    address.map_or_else(String::new, |address| format!(" at {}", address.ip()));
+                let cause = format!("a machine{from} has an old copy of the keys of {name}");
+                HOST_KEY_COPIED.note_for(COPY_REPORTED_FOR, &name, cause);
+            }
             service
                 .refused_hosts
                 .note_return(&directory, id.path(), proof, *refusal)

@@ -60,6 +60,7 @@ pub(super) struct AgentState {
     own: Option<Arc<OwnBundle>>,
     /// `None` for an agent that knows no locks.
     refused: Option<Arc<RefusedIds>>,
+    duties: api::Duties,
 }
 
 impl AgentState {
@@ -82,6 +83,13 @@ impl AgentState {
         };
         let known = addresses.filter(|address| !address.is_empty() && !is_wildcard(address));
         Self {
+            duties: api::Duties {
+                follows_revocations: !directory.swarms().is_empty(),
+                must_renew: directory.agent(agent_path).is_some_and(|agent| {
+                    !agent.lasting_key.is_empty()
+                        && agent.pending.iter().any(|svid| svid.unrecorded().is_some())
+                }),
+            },
             renewal_seconds: 0,
             feed_index,
             federated,
@@ -144,6 +152,7 @@ impl AgentState {
         if let Some(own) = &self.own {
             field(own.version.digest());
         }
+        field(&self.duties.encode_to_vec());
         field(b"nodes");
         for node in &self.nodes {
             field(node.as_bytes());
@@ -220,6 +229,8 @@ impl AgentState {
         let (changed, removed) = diff(old, &self.entries, |entry| &entry.id);
         let mut tail = api::Update {
             removed_entries: removed,
+            duties: Some(self.duties)
+                .filter(|_| before.is_none_or(|before| before.duties != self.duties)),
             refused_ids: self.refused_since(before),
             ..self.bundles_since(before, form, now)
         };
@@ -316,6 +327,7 @@ mod tests {
             nodes: vec!["a:1".into()],
             renewal_seconds: 0,
             own: None,
+            duties: Default::default(),
         }
         .with_renewal_window(Duration::from_millis(7_900))
     }

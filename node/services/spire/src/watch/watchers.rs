@@ -298,6 +298,7 @@ impl FeedChanges {
             ChangeKind::BundleChanged
             | ChangeKind::DepartmentsChanged
             | ChangeKind::LocksChanged
+            | ChangeKind::SwarmCreated
             | ChangeKind::FederatedBundleSet(_)
             | ChangeKind::FederatedBundleRemoved(_)
             | ChangeKind::MemberSet(_)

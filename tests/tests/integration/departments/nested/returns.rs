@@ -56,6 +56,7 @@ async fn present(root: &Cluster, chain: &Svid, key: &Svid) -> anyhow::Result<Str
     let returned = last_svid::attest(
         &servers,
         last.into(),
+        None,
         credentials::generate()?,
         &trust.trust_domain,
     )

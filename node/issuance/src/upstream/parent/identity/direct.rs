@@ -8,11 +8,12 @@ mod enrolled;
 mod keys;
 mod returns;
 mod roots;
+mod vouching;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chancery_api::chancery::watch::v1::HeldAuthorities;
@@ -93,6 +94,10 @@ pub(super) struct Direct {
     bundle_sequence: u64,
     /// From 0 to 1: spreads the renewals of a cluster's nodes.
     place: f64,
+    /// When to vouch next for each hidden token of another member.
+    vouch_at: BTreeMap<String, Instant>,
+    /// A restore of the parent has lost the record of the agent's SVID.
+    must_renew: Arc<AtomicBool>,
 }
 
 impl Direct {
@@ -132,6 +137,8 @@ impl Direct {
             doubted_at: None,
             bundle_sequence: 0,
             place: environment::fraction(),
+            vouch_at: BTreeMap::new(),
+            must_renew: Arc::default(),
         })
     }
 
@@ -147,6 +154,7 @@ impl Direct {
             self.store.clone(),
             self.held.subscribe(),
             members,
+            Arc::clone(&self.must_renew),
         );
         let comparison =
             enrolled::compare_department(self.proof.clone(), Arc::clone(&self.local_cluster));
@@ -254,6 +262,7 @@ impl Direct {
         if is_disconnected && self.agent.is_some() {
             self.reconnect().await?;
         }
+        self.is_doubted |= self.must_renew.swap(false, Ordering::Relaxed);
         let agent = self.ensure_agent().await;
         // An agent's SVID that cannot be renewed now is valid until it expires.
         if self.agent.is_some() {
@@ -271,6 +280,7 @@ impl Direct {
                 signed?;
             }
             self.report_member().await;
+            self.vouch().await;
         }
         agent
     }
@@ -396,7 +406,11 @@ impl Direct {
         })
     }
 
-    async fn attest_once(&mut self) -> Result<(), UpstreamError> {
+    /// `own_token` replaces the tokens of an enrolment.
+    async fn attest_once(
+        &mut self,
+        own_token: Option<Zeroizing<String>>,
+    ) -> Result<(), UpstreamError> {
         let servers = self.begin_attestation()?;
         let token;
         let mut secret = None;
@@ -404,6 +418,11 @@ impl Direct {
             Proof::JoinToken(path) => {
                 token = join_token(path)?;
                 secret = Some(token.clone());
+                attest::Proof::JoinToken(&token)
+            }
+            Proof::Enrolment(_) if own_token.is_some() => {
+                secret.clone_from(&own_token);
+                token = own_token.unwrap_or_default();
                 attest::Proof::JoinToken(&token)
             }
             Proof::Enrolment(path) => {

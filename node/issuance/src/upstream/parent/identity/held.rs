@@ -4,6 +4,7 @@
 //! revoke their root before that. A lost report has the same effect, so failures are only retried.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chancery_api::chancery::watch::v1::watch_client::WatchClient;
@@ -40,6 +41,7 @@ pub(super) async fn report(
     store: Store,
     mut held: watch::Receiver<Held>,
     members: watch::Sender<Vec<String>>,
+    must_renew: Arc<AtomicBool>,
 ) {
     let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
     let mut identities = servers.identities();
@@ -47,7 +49,7 @@ pub(super) async fn report(
         identities.mark_unchanged();
         let began = Instant::now();
         let report_and_pause = async {
-            let ended = report_on_stream(&servers, &store, &mut held, &members).await;
+            let ended = report_on_stream(&servers, &store, &mut held, &members, &must_renew).await;
             let why = ended.message();
             tracing::debug!(why, "the stream of reports to the parent has ended");
             if began.elapsed() > STABLE_STREAM {
@@ -73,6 +75,7 @@ async fn report_on_stream(
     store: &Store,
     held: &mut watch::Receiver<Held>,
     members: &watch::Sender<Vec<String>>,
+    must_renew: &AtomicBool,
 ) -> Status {
     let opened = servers.open(|channel| open(channel, servers, store));
     let ((requests, mut updates, first), _) = match opened.await {
@@ -80,6 +83,9 @@ async fn report_on_stream(
         Err(status) => return status,
     };
     let receive = |update: Update| {
+        if let Some(duties) = update.duties {
+            must_renew.store(duties.must_renew, Ordering::Relaxed);
+        }
         if !update.nodes.is_empty() {
             members.send_replace(update.nodes);
         }

@@ -37,7 +37,7 @@ impl Direct {
     /// Attests with the configured proof.
     pub(super) async fn attest(&mut self) -> Result<(), UpstreamError> {
         let Proof::Enrolment(path) = self.proof.clone() else {
-            return self.attest_once().await;
+            return self.attest_once(None).await;
         };
         // A new member learns its department from the log.
         while !(self.local_cluster)().has_caught_up {
@@ -49,6 +49,10 @@ impl Direct {
         let local = (self.local_cluster)();
         let me = local.node_id;
         let name = local.department.as_ref().unwrap_or(&enrolment.department);
+        match self.attest_as_vouched().await {
+            Err(UpstreamError::Refused(_)) => {}
+            attested => return attested,
+        }
         let mut attested = if !enrolment.is_for(me) {
             // Pods share one file. A locked or banned member must not take the token of a new one.
             Err(unusable("the enrolment is for other members"))
@@ -64,7 +68,7 @@ impl Direct {
         if let Err(UpstreamError::Refused(why) | UpstreamError::Unusable(why)) = &mut attested {
             let servers = enrolment.servers.join(",");
             *why = format!(
-                "{why}; to admit node {me}, run `chancery department enrol {name} -member {me} -parentAddress {servers} \
+                "{why}; if no other member vouches for node {me}, run `chancery department enrol {name} -member {me} -parentAddress {servers} \
                  -write -` at the parent, and replace {} with its output",
                 path.display()
             );
@@ -75,13 +79,13 @@ impl Direct {
     /// The tokens are tried in turn, because other nodes use them too.
     async fn try_tokens(&mut self, tokens: u32) -> Result<(), UpstreamError> {
         for _ in 1..tokens {
-            match self.attest_once().await {
+            match self.attest_once(None).await {
                 Err(UpstreamError::Refused(_)) => {
                     self.token_number = (self.token_number + 1) % tokens
                 }
                 attested => return attested,
             }
         }
-        self.attest_once().await
+        self.attest_once(None).await
     }
 }

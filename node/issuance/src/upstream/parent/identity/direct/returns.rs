@@ -3,6 +3,7 @@
 use chancery_api::chancery::returns::v1::ReportMemberRequest;
 use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
 use chancery_client::attest::{AttestError, last_svid};
+use chancery_client::lasting_key::{self, LastingKey};
 use chancery_client::state::State;
 use chancery_client::tls::Credential as _;
 use chancery_client::{locks, missed_roots, servers};
@@ -64,7 +65,15 @@ impl Direct {
         let proof = identity(&last.svid).certified_key().map_err(tls)?;
         let key = self.next_key(&last.svid).map_err(unusable)?;
         let servers = self.begin_attestation()?;
-        match last_svid::attest(&servers, proof, key, &self.keeper.trust_domain).await {
+        match last_svid::attest(
+            &servers,
+            proof,
+            LastingKey::load(&self.store),
+            key,
+            &self.keeper.trust_domain,
+        )
+        .await
+        {
             Err(refusal) if last_svid::is_refusal(&refusal) => Ok(Err(refusal)),
             returned => {
                 let next = State {
@@ -88,7 +97,7 @@ impl Direct {
         self.adopt_roots(roots)
     }
 
-    /// Sends this node's id, by which the parent learns of its removal later.
+    /// Sends this node's id, by which the parent learns of its removal later, and its lasting key.
     pub(super) async fn report_member(&mut self) {
         let local = (self.local_cluster)();
         if self.is_reported || local.member_of.is_empty() {
@@ -97,14 +106,19 @@ impl Direct {
         let request = ReportMemberRequest {
             cluster_id: local.member_of,
             node_id: local.node_id,
+            past_cluster_ids: local.past_cluster_ids,
         };
         let reported = self.servers.call(|channel| {
             let request = servers::request(request.clone());
             async move { ReturnsClient::new(channel).report_member(request).await }
         });
         // A parent that does not know returns is asked again after the next renewal.
-        self.is_reported = !reported
-            .await
-            .is_err_and(|status| servers::is_temporary(&status));
+        let reported = reported.await;
+        let id = self.agent.as_ref().map_or("", |agent| &agent.svid.id);
+        let registered = lasting_key::read_window(&self.servers, Some(&self.store), id).await;
+        self.is_reported = ![reported.err(), registered.err()]
+            .iter()
+            .flatten()
+            .any(servers::is_temporary);
     }
 }

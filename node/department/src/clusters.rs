@@ -1,0 +1,65 @@
+//! Which of the clusters with one SPIFFE ID counts.
+
+use chancery_raft_store::Directory;
+use chancery_raft_store::model::{Child, Department, Succession};
+
+use crate::health::{self, HEALTH};
+
+/// Seconds within which a cluster that has attached sends its first report of health.
+const FIRST_HEALTH_WITHIN: i64 = 30;
+
+/// When the cluster last reported its health; `None` if it is silent at `now` (Unix seconds).
+pub fn reported_at(directory: &Directory, child: &Child, now: i64) -> Option<i64> {
+    let Some(record) = directory
+        .departments()
+        .health_of(&child.path, &child.cluster_id)
+    else {
+        return Some(child.last_seen).filter(|at| now < at + FIRST_HEALTH_WITHIN);
+    };
+    let reports = health::reports(directory, record, now);
+    reports
+        .first()
+        .filter(|own| own.health != HEALTH[3])
+        .map(|_| record.received_at)
+}
+
+/// What decides whether the cluster that sends this `report` takes over from others.
+pub fn succession(
+    directory: &Directory,
+    report: &Child,
+    past_cluster_ids: &[String],
+    now: i64,
+) -> Succession {
+    let last_heard = directory
+        .children_of(&report.path)
+        .filter(|other| other.is_current() && other.cluster_id != report.cluster_id)
+        .filter_map(|other| reported_at(directory, other, now))
+        .max();
+    let first_seen = directory
+        .child(&report.path, &report.cluster_id)
+        .map(|own| own.first_seen);
+    Succession {
+        past_cluster_ids: past_cluster_ids.to_vec(),
+        are_others_silent: last_heard.is_none(),
+        have_both_reported: last_heard
+            .zip(first_seen)
+            .is_some_and(|(theirs, own)| theirs > own),
+    }
+}
+
+/// The cluster that a department is bound to.
+pub fn of_department<'a>(directory: &'a Directory, department: &Department) -> Option<&'a Child> {
+    directory
+        .children_of(&department.server_path())
+        .find(|child| child.is_current())
+}
+
+/// Whether the reports of this cluster may change what others rely on.
+pub fn counts(directory: &Directory, path: &str, cluster_id: &str) -> bool {
+    match directory.child(path, cluster_id) {
+        Some(child) => child.is_current(),
+        None => !directory
+            .children_of(path)
+            .any(|other| other.is_of_department() && other.is_current()),
+    }
+}

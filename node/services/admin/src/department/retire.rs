@@ -1,0 +1,86 @@
+//! What goes with a department that is retired.
+
+use chancery_department::sight::Sight;
+use chancery_inspect::host_names::host_name;
+use chancery_raft_store::Directory;
+use chancery_raft_store::model::Department;
+use chancery_telemetry::rfc3339;
+
+use crate::removal::Removal;
+
+/// `DeleteDepartment` removes its servers, roles and keys, so those are only listed. `now` is in Unix seconds.
+pub(super) fn plan(directory: &Directory, department: &Department, now: i64) -> Removal {
+    let (mut removal, sight, name) = (Removal::default(), Sight::default(), &department.name);
+    let servers = directory.enrolled_servers(department);
+    removal.list(
+        "servers",
+        servers.map(|agent| host_name(directory, &sight, &agent.path)),
+    );
+    let is_its_host = |agent: &&std::sync::Arc<chancery_raft_store::model::Agent>| {
+        agent.department == *name
+            || chancery_inspect::host_names::alias_of(directory, &sight, &agent.path)
+                .is_some_and(|alias| department.contains(alias))
+    };
+    removal.add_hosts(
+        directory,
+        &sight,
+        &Vec::from_iter(directory.agents_after(0).filter(is_its_host)),
+    );
+    removal.add_invitations(directory, now, |one| {
+        one.department == name || matches!(one.kind, "department" | "enrolment") && one.name == name
+    });
+    removal.add_entries(
+        directory,
+        directory
+            .entries_after(0)
+            .filter(|entry| department.contains(&entry.spiffe_path)),
+    );
+    let swarms = directory
+        .swarms()
+        .all()
+        .filter(|swarm| department.contains(&swarm.prefix));
+    removal.add_swarms(swarms.map(|swarm| swarm.name.clone()).collect());
+    let roles = directory
+        .access()
+        .bindings()
+        .chain(directory.access().invited_roles(now));
+    let roles = roles.filter(|role| role.department == *name);
+    removal.list(
+        "roles",
+        roles.map(|role| format!("{} ({})", role.subject, role.role().as_str())),
+    );
+    let keys = directory.federation().authorities();
+    let keys = keys.filter(|key| key.is_published_key() && department.has_server(&key.publisher));
+    let bundle = department
+        .is_isolated()
+        .then(|| format!("the trust bundle of {}", department.trust_domain));
+    removal.list(
+        "keys",
+        keys.map(|key| format!("{:.48}", key.id)).chain(bundle),
+    );
+
+    let cas = directory.downstream_cas();
+    let cas =
+        cas.filter(|ca| department.has_server(&ca.caller_path) && directory.is_trusted(ca, now));
+    let notes = &mut removal.report.notes;
+    notes.extend(cas.map(|ca| ca.expires_at).max().map(|until| {
+        format!(
+            "Its CA stays valid until {}, and whoever has its servers' disks can sign any ID until then. Destroy the disks, or \
+             end it sooner with `chancery rotate -compromised -kind x509`.",
+            rfc3339(until)
+        )
+    }));
+    notes.extend((!department.enrolled.is_empty()).then(|| {
+        "Its cluster stops issuing. Switch off its servers, and the hosts that are connected to them.".to_owned()
+    }));
+    let assigned = directory
+        .agents_after(0)
+        .filter(|agent| directory.owner_of(agent) == name && !is_its_host(agent));
+    notes.extend(
+        chancery_inspect::disruption::list(
+            assigned.map(|agent| host_name(directory, &sight, &agent.path)),
+        )
+        .map(|names| format!("These hosts were only assigned to it, and stay: {names}.")),
+    );
+    removal
+}

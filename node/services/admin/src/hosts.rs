@@ -1,0 +1,234 @@
+//! `chancery.host.v1.Hosts`: counts, groups and removes hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chancery_admission::call::permit;
+use chancery_api::chancery::host::v1 as api;
+use chancery_api::chancery::host::v1::hosts_server::Hosts;
+use chancery_cluster::state_handle::{StateHandle, breach_status};
+use chancery_common_services::{notice, propagation, sight, status};
+use chancery_department::sight::Sight;
+use chancery_grpc_service::grpc_service;
+use chancery_inspect::host_names;
+use chancery_raft_store::command::{Breach, Rule, SetHostGroup};
+use chancery_raft_store::model::{Agent, Entry, LockKind, LockOwner, Right};
+use chancery_raft_store::{Command, Directory, Refusal};
+use tonic::{Request, Response, Status};
+
+use crate::removal::{self, Removal};
+
+pub(crate) struct HostsService {
+    pub(crate) state: StateHandle,
+}
+
+#[grpc_service]
+impl Hosts for HostsService {
+    async fn confirm_group(
+        &self,
+        request: Request<api::ConfirmGroupRequest>,
+    ) -> Result<Response<api::ConfirmGroupResponse>, Status> {
+        self.state.ensure_latest().await?;
+        let path = host_names::path_of_name(&self.state.local(), &request.get_ref().name);
+        let command = Command::SetHostGroup(SetHostGroup {
+            path: path.clone(),
+            is_group: true,
+        });
+        let outcome = self.state.write(permit(&request)?.actor(), command).await?;
+        outcome.accepted().map_err(|refusal| match refusal {
+            Refusal::NotFound => Status::not_found(
+                "no host has this name; `chancery host list` shows the hosts, and `chancery invite host NAME -count N` starts a group",
+            ),
+            refusal => status::refused(refusal, "group"),
+        })?;
+        let hosts = self.state.local().hosts_named(&path).count() as u64;
+        Ok(Response::new(api::ConfirmGroupResponse { hosts }))
+    }
+
+    async fn count_hosts(
+        &self,
+        request: Request<api::CountHostsRequest>,
+    ) -> Result<Response<api::CountHostsResponse>, Status> {
+        let sight = sight(&self.state, &request)?;
+        let freshness = self.state.linearizable().await;
+        let directory = self.state.local();
+        let (hosts, entries) = match sight.is_whole() {
+            true => (directory.host_count(), directory.written_entry_count()),
+            false => (
+                directory
+                    .agents_after(0)
+                    .filter(|agent| !agent.is_server() && sight.has_agent(&directory, agent))
+                    .count(),
+                directory
+                    .entries_after(0)
+                    .filter(|entry| !entry.is_automatic() && sight.has_path(&entry.spiffe_path))
+                    .count(),
+            ),
+        };
+        let counts = api::CountHostsResponse {
+            hosts: hosts as u64,
+            entries: entries as u64,
+        };
+        Ok(freshness.mark(notice::within(&sight, counts)))
+    }
+
+    async fn remove_host(
+        &self,
+        request: Request<api::RemoveHostRequest>,
+    ) -> Result<Response<api::Removal>, Status> {
+        let (permit, sight) = (permit(&request)?, sight(&self.state, &request)?);
+        self.state.ensure_latest().await?;
+        let now = self.state.expiry_clock();
+        let (removal, name) = {
+            let directory = self.state.local();
+            let (agents, name) = select(&directory, &sight, &request.get_ref().name)?;
+            // `apply` would refuse the eviction only after the entries are gone.
+            if let Some((rights, _)) = permit
+                .rights()
+                .filter(|(rights, _)| !rights.everywhere(Right::Respond))
+            {
+                agents.iter().try_for_each(|agent| {
+                    check_eviction(&directory, agent, |name| rights.within(Right::Revoke, name))
+                })?;
+            }
+            (
+                plan(&directory, &sight, &agents, name.as_deref(), now)?,
+                name,
+            )
+        };
+        if request.get_ref().dry_run {
+            return Ok(Response::new(removal.report));
+        }
+        removal.carry_out(&self.state, permit.actor()).await?;
+        if let Some(path) = name.filter(|path| self.state.local().is_confirmed_group(path)) {
+            let command = Command::SetHostGroup(SetHostGroup {
+                path,
+                is_group: false,
+            });
+            removal::write(&self.state, permit.actor(), command).await?;
+        }
+        Ok(propagation::wait(&self.state, Response::new(removal.report)).await)
+    }
+}
+
+/// The hosts that a text names, and their name unless other hosts keep it.
+fn select<'a>(
+    directory: &'a Directory,
+    sight: &Sight,
+    text: &str,
+) -> Result<(Vec<&'a Arc<Agent>>, Option<String>), Status> {
+    let path = host_names::path_of_name(directory, text);
+    if sight.has_path(&path) && directory.is_confirmed_group(&path) {
+        return Ok((directory.hosts_named(&path).collect(), Some(path)));
+    }
+    let agent = host_names::find(directory, sight, text)?.and_then(|path| directory.agent(&path));
+    let agent = agent
+        .ok_or_else(|| Status::not_found("host not found; `chancery host list` shows the hosts"))?;
+    if agent.is_server() {
+        return Err(Status::failed_precondition(
+            "that is a server of a downstream cluster; run `chancery cluster remove` there, or `chancery department retire` here",
+        ));
+    }
+    let name = host_names::alias_of(directory, sight, &agent.path)
+        .filter(|name| !directory.name_holders(name).is_group());
+    Ok((vec![agent], name.map(str::to_owned)))
+}
+
+fn check_eviction(
+    directory: &Directory,
+    agent: &Agent,
+    may_revoke: impl Fn(&str) -> bool,
+) -> Result<(), Status> {
+    let id = directory.spiffe_id(&agent.path);
+    let owner = match directory.owner_of(agent) {
+        "" => directory.departments().own().map_or("", |own| &own.name),
+        owner => owner,
+    };
+    let is_shared = agent.department.is_empty()
+        && (agent.is_banned()
+            || directory
+                .departments()
+                .all()
+                .any(|d| d.name != owner && d.shares(&agent.path)));
+    let rule = if directory
+        .locks()
+        .of(LockKind::Host, &id)
+        .any(|lock| lock.owner() == LockOwner::Platform)
+    {
+        Rule::LockOwner
+    } else if owner.is_empty() || is_shared || !may_revoke(owner) {
+        Rule::SharedHost
+    } else {
+        return Ok(());
+    };
+    Err(breach_status(&Breach::new(
+        rule,
+        "",
+        &id,
+        LockOwner::Platform.as_str(),
+    )))
+}
+
+fn plan(
+    directory: &Directory,
+    sight: &Sight,
+    agents: &[&Arc<Agent>],
+    name: Option<&str>,
+    now: i64,
+) -> Result<Removal, Status> {
+    let mut removal = Removal::default();
+    removal.add_hosts(directory, sight, agents);
+    if let Some(name) = name {
+        removal.add_invitations(directory, now, |one| one.name == name);
+    }
+    let entries = used_only_by(directory, agents, name);
+    if !entries
+        .iter()
+        .all(|entry| entry.is_automatic() || sight.has_path(&entry.spiffe_path))
+    {
+        return Err(Status::permission_denied(
+            "entries outside your departments depend on this host; ask an administrator of the cluster",
+        ));
+    }
+    removal.add_entries(directory, entries.into_iter());
+    let notes = &mut removal.report.notes;
+    notes.extend(agents.iter().find(|agent| agent.attestation_type != Agent::JOIN_TOKEN).map(|agent| {
+        format!("The machine can join again by {}, so switch it off or withdraw that credential.", agent.attestation_type)
+    }));
+    notes.extend(agents.iter().any(|agent| !agent.locked && now < agent.expires_at).then(|| {
+        "SVIDs that it has received stay valid until they expire. For a stolen host, run `chancery lock -host` before you remove it.".to_owned()
+    }));
+    Ok(removal)
+}
+
+/// The entries that no other host receives, or could receive by a name that stays.
+fn used_only_by<'a>(
+    directory: &'a Directory,
+    agents: &[&'a Arc<Agent>],
+    name: Option<&'a str>,
+) -> Vec<&'a Arc<Entry>> {
+    // Another entry may give the same ID to other hosts, which then receive the entries below it too.
+    let name = name.filter(|name| {
+        directory
+            .entries_named(name)
+            .all(|entry| entry.is_automatic())
+    });
+    let mut todo = Vec::from_iter(agents.iter().map(|agent| agent.path.as_str()).chain(name));
+    let mut gone = BTreeSet::from_iter(todo.iter().copied());
+    // By SPIFFE path, how many entries still issue it.
+    let (mut left, mut entries) = (BTreeMap::new(), Vec::new());
+    while let Some(parent) = todo.pop() {
+        for entry in directory.entries_of_parent_after(parent, 0) {
+            entries.push(entry);
+            let path = entry.spiffe_path.as_str();
+            let count = left
+                .entry(path)
+                .or_insert_with(|| directory.entries_named(path).count());
+            *count -= 1;
+            if *count == 0 && !directory.is_confirmed_group(path) && gone.insert(path) {
+                todo.push(path);
+            }
+        }
+    }
+    entries
+}

@@ -1,0 +1,134 @@
+//! What else is on a stolen machine, by its IP address.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use chancery_api::chancery::inspect::v1::Filter;
+use chancery_api::chancery::lock::v1 as api;
+use chancery_department::sight::Sight;
+use chancery_inspect::hosts::{HOSTS_MAX, Hosts};
+use chancery_inspect::search::Query;
+use chancery_raft_store::Command;
+use chancery_raft_store::command::{EndSignIns, SetLocks};
+use chancery_raft_store::model::{Agent, LockKind, SignIn};
+use tonic::Status;
+
+use crate::effect::remaining;
+use crate::hits::add_hit;
+use crate::{Call, LocksService};
+
+impl LocksService {
+    fn hosts<'a>(&'a self, sight: &'a Sight) -> Hosts<'a> {
+        Hosts {
+            state: &self.state,
+            reports: &self.reports,
+            sight,
+            return_within: 0,
+        }
+    }
+
+    /// The address from which the agent last called; `None` if no running server has seen it.
+    pub(crate) async fn address_of(&self, agent: &Arc<Agent>) -> Option<IpAddr> {
+        let found = self
+            .hosts(&Sight::default())
+            .describe(std::slice::from_ref(agent))
+            .await;
+        found.hosts.first()?.1.address.parse().ok()
+    }
+
+    /// The hosts that last called from this address, and are not shut out.
+    pub(crate) async fn hosts_at(&self, address: IpAddr) -> Vec<Arc<Agent>> {
+        let (sight, text, root) = (
+            Sight::default(),
+            address.to_string(),
+            self.state.local().spiffe_id(""),
+        );
+        let found = self
+            .hosts(&sight)
+            .find(&Query::new(&text, &root), &Filter::default(), 0, HOSTS_MAX)
+            .await;
+        let there = found
+            .hosts
+            .into_iter()
+            .filter(|(_, host)| host.address == text);
+        there
+            .map(|(agent, _)| agent)
+            .filter(|agent| !agent.is_server() && !agent.is_banned())
+            .collect()
+    }
+
+    /// Ends the sign-ins from the address of a host that is about to be locked, except the caller's. Their keys are on its
+    /// disk, and could lift the lock. Returns their number.
+    pub(crate) async fn end_sign_ins_on_host(
+        &self,
+        call: &Call<'_>,
+        command: &SetLocks,
+        effect: &mut api::Effect,
+    ) -> Result<u64, Status> {
+        let lock = command
+            .lock
+            .as_ref()
+            .filter(|lock| lock.kind() == LockKind::Host);
+        let Some(agent) = lock.and_then(|lock| self.state.local().agent(self.path(lock)?).cloned())
+        else {
+            return Ok(0);
+        };
+        let (own, now) = (
+            call.actor.principal.as_ref().map(|own| &own.sign_in),
+            self.state.earlier_clock(),
+        );
+        let mut others: Vec<Arc<SignIn>> = {
+            let directory = self.state.local();
+            let all = directory.access().sign_ins_after(&[]);
+            all.filter(|one| one.is_valid(now) && own != Some(&one.row_key()))
+                .cloned()
+                .collect()
+        };
+        if others.is_empty() {
+            return Ok(0);
+        }
+        let Some(address) = self.address_of(&agent).await else {
+            effect.remaining.push(remaining(
+                "The sign-ins of people who have run `chancery login` on this host, because no running server knows its address. Use `lock -person` for them. To see the addresses of sign-ins:".to_owned(),
+                &["signin", "list"],
+            ));
+            return Ok(0);
+        };
+        others.retain(|one| {
+            one.address
+                .parse::<SocketAddr>()
+                .is_ok_and(|from| from.ip().to_canonical() == address.to_canonical())
+        });
+        if others.is_empty() {
+            return Ok(0);
+        }
+        if !call.responds_everywhere {
+            effect.failures.push(format!(
+                "Sign-ins from the host's address {address} have not ended. Ask a responder of the whole cluster to lock the host too"
+            ));
+            return Ok(0);
+        }
+        add_hit(
+            effect,
+            "sign_ins",
+            others
+                .iter()
+                .map(|one| format!("{} from {}", one.subject, one.address)),
+        );
+        if call.dry_run {
+            return Ok(0);
+        }
+        let command = EndSignIns {
+            row_keys: others.iter().map(|one| one.row_key()).collect(),
+            may_be_stolen: self.state.local().cluster().is_upgraded(),
+        };
+        let outcome = self
+            .state
+            .write(call.actor, Command::EndSignIns(command))
+            .await?;
+        Ok(outcome
+            .accepted()
+            .map_err(|refusal| chancery_common_services::status::refused(refusal, "sign-in"))?
+            .removed)
+    }
+}

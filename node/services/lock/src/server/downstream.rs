@@ -1,0 +1,233 @@
+//! A stolen server of a downstream cluster.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use chancery_api::chancery::cluster::v1::ReportedMember;
+use chancery_api::chancery::lock::v1 as api;
+use chancery_common_services::status;
+use chancery_department::health;
+use chancery_department::sight::Sight;
+use chancery_inspect::host_names::{self, host_name};
+use chancery_raft_store::command::{BeginRotation, ReportStolenServer};
+use chancery_raft_store::model::{Agent, DownstreamMember};
+use chancery_raft_store::{Command, Directory};
+use tonic::Status;
+
+use super::{ASK_ADMINISTRATOR, Incident, joined_through};
+
+impl Incident<'_> {
+    /// Returns whether a rotation is owed.
+    pub(super) async fn of_downstream_server(&mut self) -> Result<bool, Status> {
+        let (service, state) = (self.service, &self.service.state);
+        let (stolen, path) = find(&state.local(), self.asked.name.trim())?;
+        let is_repeat = stolen
+            .member
+            .as_ref()
+            .is_some_and(|member| member.is_stolen);
+        let suspects = suspects(&state.local(), &stolen, &path, is_repeat, state.own_clock());
+        let open = self.suspect(
+            suspects
+                .iter()
+                .map(|(_, suspect)| suspect.clone())
+                .collect(),
+        );
+        let address = service.address_of(&stolen).await;
+        if !is_repeat {
+            let mut effect = service.lock_host(self.call, &stolen.path).await?;
+            if self.may_administer {
+                // The rest of this call ends all that.
+                effect = api::Effect {
+                    locks: effect.locks,
+                    hits: effect.hits,
+                    failures: effect.failures,
+                    ..Default::default()
+                };
+            }
+            self.response.effects.push(effect);
+        }
+        let isolated = state
+            .local()
+            .departments()
+            .of_server(&path)
+            .filter(|d| d.is_isolated())
+            .cloned();
+        if self.may_administer {
+            let paths = |is_open: bool| {
+                let selected = suspects
+                    .iter()
+                    .filter(|(_, suspect)| open.contains(&suspect.name) == is_open);
+                selected.map(|(path, _)| path.clone()).collect()
+            };
+            // This cluster's own members are not in doubt: the thief had no right here.
+            let rotation = BeginRotation {
+                downstream: vec![path.clone()],
+                ..service.rotation(self.call.actor, self.asked.force_after_seconds, |_| true)
+            };
+            let command = ReportStolenServer {
+                stolen: stolen.path.clone(),
+                unconfirmed: paths(true),
+                confirmed: paths(false),
+                rotation: isolated.is_none().then_some(rotation),
+            };
+            if !self.call.dry_run {
+                let outcome = state
+                    .write(self.call.actor, Command::ReportStolenServer(command))
+                    .await?;
+                outcome
+                    .accepted()
+                    .map_err(|refusal| status::refused(refusal, "the server"))?;
+            }
+            self.step("Told", "Would tell", "its cluster to remove it, to end all invitations and sign-ins, and to replace its keys");
+        } else {
+            self.response.failures.push(format!("It is still a member of its cluster, and its keys are still trusted. {ASK_ADMINISTRATOR}"));
+        }
+        if let Some(address) = address {
+            self.lock_host_at(address).await?;
+        }
+        let directory = state.local();
+        let mut others = directory
+            .fellow_servers(&stolen)
+            .filter(|other| other.path != stolen.path && !other.is_banned());
+        if !others
+            .any(|other| !open.contains(&host_name(&directory, &Sight::default(), &other.path)))
+        {
+            let remedy = match isolated.as_ref() {
+                _ if !open.is_empty() => "Confirm one of its other servers".to_owned(),
+                Some(department) => format!(
+                    "Run `chancery department retire {}`, because the thief has its root",
+                    department.name
+                ),
+                None => "Restore it on a new machine, and run `chancery rotate -compromised` there"
+                    .to_owned(),
+            };
+            self.response.failures.push(format!(
+                "No server is left that could remove it from its cluster. {remedy}"
+            ));
+        }
+        Ok(self.may_administer
+            && isolated.is_none()
+            && (!is_repeat
+                || directory.rotations().owed.is_some()
+                || directory.rotations().after_theft().is_some()))
+    }
+}
+
+/// The agent of the server, and the path with which it calls as a downstream server.
+fn find(directory: &Directory, name: &str) -> Result<(Arc<Agent>, String), Status> {
+    let by_node = name.split_once('/').and_then(|(department, node)| {
+        Some((
+            directory.departments().get(department)?,
+            node.parse::<u64>().ok()?,
+        ))
+    });
+    let agent = match by_node {
+        Some((department, node_id)) => {
+            let is_it = |agent: &&Arc<Agent>| {
+                agent
+                    .member
+                    .as_ref()
+                    .is_some_and(|member| member.node_id == node_id)
+            };
+            let found = Vec::from_iter(directory.enrolled_servers(department).filter(is_it));
+            if found.len() > 1 {
+                let names = Vec::from_iter(
+                    found
+                        .iter()
+                        .map(|agent| host_name(directory, &Sight::default(), &agent.path)),
+                );
+                return Err(Status::failed_precondition(format!(
+                    "several servers have reported as node {node_id}; `chancery host list` shows their addresses. Use one of: {}",
+                    names.join(", ")
+                )));
+            }
+            found.first().copied()
+        }
+        None => host_names::find(directory, &Sight::default(), name)?
+            .and_then(|path| directory.agent(&path)),
+    };
+    let agent = agent.ok_or_else(|| {
+        Status::not_found(
+            "server not found; name a node ID of `chancery cluster members`, or DEPARTMENT/NODE, or a department's server in `chancery host list`",
+        )
+    })?;
+    let entry = directory
+        .authorized_entries(&agent.path)
+        .into_iter()
+        .find(|entry| entry.downstream);
+    let entry = entry.ok_or_else(|| {
+        Status::failed_precondition("that host is no server; use `chancery lock -host`")
+    })?;
+    Ok((Arc::clone(agent), entry.spiffe_path.to_string()))
+}
+
+/// The other servers with this path that have joined through the stolen one, or that its cluster does not list as
+/// members, each with the path of its agent.
+fn suspects(
+    directory: &Directory,
+    stolen: &Agent,
+    path: &str,
+    is_repeat: bool,
+    now: i64,
+) -> Vec<(String, api::Suspect)> {
+    let servers = Vec::from_iter(directory.fellow_servers(stolen));
+    let reported = |member: &DownstreamMember| -> Option<ReportedMember> {
+        let record = directory
+            .departments()
+            .health_of(path, &member.cluster_id)?;
+        let own = health::reports(directory, record, now).into_iter().next()?;
+        own.members
+            .into_iter()
+            .find(|one| one.id == member.node_id.to_string())
+    };
+    let with_node = |member: &DownstreamMember, node_id: u64| {
+        let wanted = DownstreamMember {
+            node_id,
+            ..member.clone()
+        };
+        servers
+            .iter()
+            .filter(move |other| other.member.as_ref().is_some_and(|own| own.is(&wanted)))
+    };
+    let mut links = Vec::new();
+    for (agent, member) in servers
+        .iter()
+        .filter_map(|agent| Some((agent, agent.member.as_deref()?)))
+    {
+        links.push((agent.path.as_str(), member.vouched_by.as_str()));
+        let inviters = with_node(member, reported(member).map_or(0, |one| one.joined_through));
+        links.extend(inviters.map(|inviter| (agent.path.as_str(), inviter.path.as_str())));
+    }
+    let through: BTreeSet<_> = joined_through(stolen.path.as_str(), &links);
+    let is_suspect = |agent: &Agent| match agent.member.as_deref() {
+        known if is_repeat => known.is_some_and(|member| member.is_unconfirmed),
+        Some(member) => {
+            through.contains(agent.path.as_str())
+                || reported(member).is_none()
+                || with_node(member, member.node_id).count() > 1
+        }
+        // SPIRE's servers report no node.
+        None => agent.return_within.is_some(),
+    };
+    let others = servers.iter().filter(|agent| {
+        agent.path != stolen.path && !agent.is_banned() && !agent.is_removed_node()
+    });
+    let suspect = |agent: &&Arc<Agent>| {
+        let member = agent.member.as_deref().filter(|member| member.node_id != 0);
+        let suspect = api::Suspect {
+            id: member
+                .map(|member| member.node_id.to_string())
+                .unwrap_or_default(),
+            name: host_name(directory, &Sight::default(), &agent.path),
+            address: member
+                .and_then(reported)
+                .map(|one| one.address)
+                .unwrap_or_default(),
+        };
+        (agent.path.clone(), suspect)
+    };
+    others
+        .filter(|agent| is_suspect(agent))
+        .map(suspect)
+        .collect()
+}

@@ -1,0 +1,253 @@
+//! A stolen member of this cluster.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use chancery_api::chancery::department::v1::ServerVerdict;
+use chancery_api::chancery::lock::v1 as api;
+use chancery_common_services::status;
+use chancery_department::sight::Sight;
+use chancery_raft_store::command::{BeginRotation, RemoveStolenMember};
+use chancery_raft_store::model::{AuthorityStatus, ConfirmedServer, Member, MemberRole};
+use chancery_raft_store::{Actor, Command, Directory, Refusal};
+use tokio::sync::watch;
+use tonic::Status;
+
+use super::{ASK_ADMINISTRATOR, Incident, joined_through};
+use crate::{Call, HOST_WAIT, LocksService};
+
+const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
+/// The [`Actor::id`] of what the parent cluster has asked for.
+const PARENT: &str = "parent";
+
+impl Incident<'_> {
+    /// Returns whether a rotation is owed.
+    pub(super) async fn of_member(&mut self, node_id: u64) -> Result<bool, Status> {
+        let (service, me) = (self.service, self.service.state.consensus().me());
+        if node_id == me {
+            return Err(Status::failed_precondition(format!(
+                "node {node_id} is the server that you have called; run the command on another one. If there is none, restore \
+                 the cluster on a new machine, and run `chancery rotate -compromised` there"
+            )));
+        }
+        let stolen = service.state.local().member(node_id).cloned();
+        if stolen.is_none()
+            && !(1..=service.state.local().cluster().last_node_id).contains(&node_id)
+        {
+            return Err(Status::not_found(format!(
+                "node {node_id} not found; `chancery cluster members` lists the servers"
+            )));
+        }
+        let suspects = suspects(&service.state.local(), node_id, me, service);
+        let unconfirmed = self.suspect(suspects);
+        if self.may_administer {
+            let is_confirmed = |id: u64| id != node_id && !unconfirmed.contains(&id.to_string());
+            let rotation = service.rotation(
+                self.call.actor,
+                self.asked.force_after_seconds,
+                is_confirmed,
+            );
+            self.remove(node_id, rotation).await?;
+        } else {
+            self.response.failures.push(format!("Node {node_id} is still a member, and its keys are still trusted. {ASK_ADMINISTRATOR}"));
+        }
+        if let Some(address) = address_of(stolen.as_deref()).await {
+            self.lock_host_at(address).await?;
+        }
+        if service.has_parent {
+            let name = service
+                .state
+                .local()
+                .departments()
+                .own()
+                .map_or("NAME".to_owned(), |own| own.name.clone());
+            self.response.failures.push(format!(
+                "The parent cluster still trusts the server's keys. Its administrator must run `chancery lock -server {name}/{node_id}`"
+            ));
+        }
+        Ok(self.may_administer)
+    }
+
+    async fn remove(&mut self, node_id: u64, rotation: BeginRotation) -> Result<(), Status> {
+        let service = self.service;
+        let command = RemoveStolenMember {
+            node_id,
+            secret_sha256: service.cluster_secret_sha256.clone(),
+            knew_pin: shares_an_hsm(&service.state.local()),
+            rotation,
+        };
+        if !self.call.dry_run {
+            let outcome = service
+                .state
+                .write(self.call.actor, Command::RemoveStolenMember(command))
+                .await?;
+            outcome.accepted().map_err(|refusal| match refusal {
+                Refusal::VoterCount => Status::failed_precondition(format!(
+                    "node {node_id} is the only voter; stop it, and run `chancery cluster recover` on this server"
+                )),
+                refusal => status::refused(refusal, "the server"),
+            })?;
+        }
+        self.step(
+            "Removed",
+            "Would remove",
+            &format!("node {node_id} from the cluster"),
+        );
+        self.step(
+            "Ended",
+            "Would end",
+            "all invitations and tokens, and all sign-ins except yours",
+        );
+        if !service.cluster_secret_sha256.is_empty() {
+            self.step(
+                "Stopped",
+                "Would stop",
+                "joins by the cluster secret; replace it before the next server joins",
+            );
+        }
+        Ok(())
+    }
+}
+
+/// The members that have joined through the stolen one, or that `rotate -compromised` would ask about.
+fn suspects(
+    directory: &Directory,
+    stolen: u64,
+    me: u64,
+    service: &LocksService,
+) -> Vec<api::Suspect> {
+    let links = Vec::from_iter(
+        directory
+            .members()
+            .map(|member| (member.node_id, member.joined_through)),
+    );
+    let (through, now) = (
+        joined_through(stolen, &links),
+        service.state.cluster_time().running(),
+    );
+    let rotations = directory.rotations();
+    let confirmed = rotations
+        .after_theft()
+        .map(|open| &open.confirmed)
+        .into_iter();
+    let confirmed = Vec::from_iter(
+        confirmed
+            .chain(rotations.owed.iter().map(|owed| &owed.begin.confirmed))
+            .flatten(),
+    );
+    let is_suspect = |member: &Member| {
+        let is_new = member.needs_confirmation(me, now)
+            && !confirmed.contains(&&ConfirmedServer::of(member));
+        ![stolen, me].contains(&member.node_id) && (is_new || through.contains(&member.node_id))
+    };
+    let suspect = |member: &Member| api::Suspect {
+        id: member.node_id.to_string(),
+        name: member.node_id.to_string(),
+        address: member.peer_address.clone(),
+    };
+    directory
+        .members()
+        .filter(|member| is_suspect(member))
+        .map(|member| suspect(member))
+        .collect()
+}
+
+fn shares_an_hsm(directory: &Directory) -> bool {
+    let mut active = directory
+        .all_authorities()
+        .filter(|a| a.status() == AuthorityStatus::Active);
+    active.any(|authority| authority.node_id == 0 && authority.backend == "pkcs11")
+}
+
+async fn address_of(member: Option<&Member>) -> Option<IpAddr> {
+    let resolved = tokio::time::timeout(
+        RESOLVE_LIMIT,
+        tokio::net::lookup_host(&member?.peer_address),
+    )
+    .await;
+    Some(resolved.ok()?.ok()?.next()?.ip())
+}
+
+/// While this node leads, shuts out the members that the parent cluster reports as stolen. Never returns.
+pub async fn follow_parent(service: LocksService, verdicts: watch::Receiver<Vec<ServerVerdict>>) {
+    loop {
+        tokio::time::sleep(FOLLOW_INTERVAL).await;
+        let mut verdicts = verdicts.borrow().clone();
+        verdicts.retain(|verdict| verdict.cluster_id == service.state.consensus().cluster_id());
+        if !verdicts.is_empty()
+            && service.state.consensus().is_leader()
+            && let Err(status) = obey(&service, &verdicts).await
+        {
+            tracing::warn!(
+                error = status.message(),
+                "cannot shut out the server that the parent reports as stolen; retrying"
+            );
+        }
+    }
+}
+
+async fn obey(service: &LocksService, verdicts: &[ServerVerdict]) -> Result<(), Status> {
+    let ids = |selects: fn(&ServerVerdict) -> bool| {
+        BTreeSet::from_iter(
+            verdicts
+                .iter()
+                .filter(|one| selects(one))
+                .map(|one| one.node_id),
+        )
+    };
+    let confirmed = &ids(|one| one.is_confirmed) - &ids(|one| !one.is_confirmed);
+    let (actor, asked) = (Actor::internal(PARENT), api::LockServerRequest::default());
+    let rotation = service.rotation(&actor, None, |id| confirmed.contains(&id));
+    for node_id in ids(|one| one.is_stolen) {
+        let stolen = service.state.local().member(node_id).cloned();
+        let Some(stolen) = stolen.filter(|member| member.wanted() != MemberRole::Leaving) else {
+            continue;
+        };
+        let call = Call {
+            actor: &actor,
+            sight: Sight::default(),
+            responds_everywhere: true,
+            wait: HOST_WAIT,
+            reason: "on the machine of a server that the parent cluster has locked",
+            dry_run: false,
+        };
+        let mut incident = Incident {
+            service,
+            call: &call,
+            asked: &asked,
+            may_administer: true,
+            response: Default::default(),
+        };
+        incident.remove(node_id, rotation.clone()).await?;
+        if let Some(address) = address_of(Some(&stolen)).await {
+            incident.lock_host_at(address).await?;
+        }
+    }
+    // The parent's administrator may confirm further servers later.
+    let resumes = {
+        let directory = service.state.local();
+        let open = directory
+            .rotations()
+            .after_theft()
+            .filter(|open| open.actor.as_ref() == Some(&actor));
+        let has_news = directory
+            .unconfirmed_members()
+            .any(|member| confirmed.contains(&member.node_id));
+        open.filter(|_| has_news).map(|open| open.sequence)
+    };
+    if let Some(resumes) = resumes {
+        service
+            .state
+            .write(
+                &actor,
+                Command::BeginRotation(BeginRotation {
+                    resumes,
+                    ..rotation
+                }),
+            )
+            .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,99 @@
+//! Shuts out stolen servers. The rotation that they need waits until they cannot get its keys.
+
+use super::rotation::{add_missing, end_access};
+use super::{Ruling, member};
+use crate::command::{
+    BeginRotation, ChangeMembers, Outcome, Refusal, RemoveStolenMember, ReportStolenServer,
+};
+use crate::model::{Agent, DownstreamMember, MemberRole, OwedRotation, Rotations};
+use crate::store::StoreError;
+use crate::view::Txn;
+
+/// Most stolen cluster secrets that are remembered.
+const SECRETS_MAX: usize = 64;
+
+pub(super) fn remove_member(txn: &mut Txn<'_>, command: &RemoveStolenMember) -> Ruling {
+    if let Some(mut stolen) = txn.member(command.node_id)? {
+        stolen.is_disk_safe = false;
+        txn.put_member(&stolen);
+        let removal = ChangeMembers {
+            remove: vec![command.node_id],
+            allow_even: true,
+            ..ChangeMembers::default()
+        };
+        if stolen.wanted() != MemberRole::Leaving
+            && let Err(refusal) = member::change(txn, &removal)?
+        {
+            return Ok(Err(refusal));
+        }
+    }
+    let caller = command
+        .rotation
+        .actor
+        .as_ref()
+        .and_then(|actor| actor.principal.as_ref());
+    end_access(txn, caller.map_or(&[], |caller| &caller.sign_in))?;
+    let mut all = txn.rotations()?;
+    if !command.secret_sha256.is_empty() {
+        add_missing(
+            &mut all.stolen_secrets,
+            std::slice::from_ref(&command.secret_sha256),
+        );
+        all.stolen_secrets
+            .drain(..all.stolen_secrets.len().saturating_sub(SECRETS_MAX));
+    }
+    let owed = owe(&mut all, &command.rotation);
+    add_missing(&mut owed.node_ids, &[command.node_id]);
+    owed.awaits_pin |= command.knew_pin;
+    txn.put_rotations(&all);
+    Ok(Ok(Outcome::default()))
+}
+
+/// A repeat only confirms servers.
+pub(super) fn report_server(txn: &mut Txn<'_>, command: &ReportStolenServer) -> Ruling {
+    let Some(stolen) = txn.agent(&command.stolen)?.filter(Agent::is_banned) else {
+        return Ok(Err(Refusal::NotFound));
+    };
+    if !stolen
+        .member
+        .as_ref()
+        .is_some_and(|member| member.is_stolen)
+    {
+        change(txn, &stolen.path, |member| member.is_stolen = true)?;
+        for path in &command.unconfirmed {
+            change(txn, path, |member| member.is_unconfirmed = true)?;
+        }
+        if let Some(rotation) = &command.rotation {
+            let mut all = txn.rotations()?;
+            add_missing(&mut owe(&mut all, rotation).agent_paths, &[stolen.path]);
+            txn.put_rotations(&all);
+        }
+    }
+    for path in &command.confirmed {
+        change(txn, path, |member| member.is_unconfirmed = false)?;
+    }
+    // The streams to departments follow this.
+    txn.changed(crate::feed::ChangeKind::DepartmentsChanged);
+    Ok(Ok(Outcome::default()))
+}
+
+/// A server that has not said which node it is gets a record without one.
+fn change(
+    txn: &mut Txn<'_>,
+    path: &str,
+    change: impl FnOnce(&mut DownstreamMember),
+) -> Result<(), StoreError> {
+    if let Some(mut agent) = txn.agent(path)? {
+        change(agent.member.get_or_insert_default());
+        txn.put_agent(&agent);
+    }
+    Ok(())
+}
+
+/// The latest command says which members are confirmed.
+fn owe<'a>(all: &'a mut Rotations, begin: &BeginRotation) -> &'a mut OwedRotation {
+    let owed = all.owed.get_or_insert_default();
+    let earlier = std::mem::replace(&mut owed.begin, begin.clone());
+    add_missing(&mut owed.begin.downstream, &earlier.downstream);
+    owed
+}

@@ -1,0 +1,33 @@
+//! A department has one cluster, which is repaired, replaced and retired. The steps are in `department_clusters.sh`.
+
+use crate::scenario::run;
+
+#[test]
+fn second_cluster_needs_replaces() -> anyhow::Result<()> {
+    run("department_clusters.sh", "second_cluster")
+}
+
+#[test]
+fn lost_server_is_replaced_while_the_parent_is_down() -> anyhow::Result<()> {
+    run("department_clusters.sh", "lost_server")
+}
+
+#[test]
+fn recovered_survivor_signs_while_the_parent_is_down() -> anyhow::Result<()> {
+    run("department_clusters.sh", "recovery")
+}
+
+#[test]
+fn recovered_copy_beside_the_real_cluster_needs_a_decision() -> anyhow::Result<()> {
+    run("department_clusters.sh", "recovered_copy")
+}
+
+#[test]
+fn department_retire_removes_all_that_it_has() -> anyhow::Result<()> {
+    run("department_clusters.sh", "retire")
+}
+
+#[test]
+fn enrolment_of_another_department_is_refused() -> anyhow::Result<()> {
+    run("department_clusters.sh", "wrong_enrolment")
+}

@@ -1,0 +1,125 @@
+# shellcheck shell=bash
+# The scenarios of department_clusters.rs.
+# shellcheck disable=SC2119 # The flags of first are optional.
+set -u
+# shellcheck source=tests/tests/integration/scenario.sh
+. "$(dirname "$0")/scenario.sh"
+
+cluster_id() { at "$1" cluster status | awk '/^Cluster/ && !seen++ { print $3 }'; }
+# The parent is machine 1, and the department's first server machine 2.
+shop() {
+    first
+    at 1 invite department shop | set_up 2 join
+    start 2
+    host 2 till /shop
+}
+three_servers() {
+    shop
+    at 2 invite server -count 2 >servers
+    for n in 3 4; do set_up "$n" join <servers; start "$n"; done
+    eventually has_voters 2
+}
+recover() { chancery cluster recover -config "$1/chancery.toml" -yes; }
+
+second_cluster() {
+    shop
+    old=$(cluster_id 2)
+    eventually prints "$old" at 1 cluster children
+    at 1 invite department shop | refuses -replaces set_up 3 join
+    at 1 invite department shop -replaces | set_up 3 join
+    stop 2
+    start 3
+    verifies 3 shop/new
+    lacks "$old" at 1 cluster children
+    at 3 rotate -kind x509
+    verifies 3 shop/new
+    launch 2
+    eventually refuses upstream_failing at 2 status -check
+    is_well 1
+}
+
+lost_server() {
+    three_servers
+    refuses -force at 2 invite server -replaces 3
+    stop 4
+    stop 1
+    eventually at 2 invite server -replaces 3
+    grep chancery-invite last | set_up 5 join
+    launch 5
+    eventually prints '^4 +voter' at 2 cluster members
+    eventually verifies_offline 5
+    start 1
+    eventually prints "^3 attested" at 1 agent count
+    at 2 rotate -kind x509
+    verifies 5 shop/new
+    is_well 2
+}
+verifies_offline() { mkdir -p svid && at "$1" x509 mint -spiffeID "$S/shop/offline" -write svid && openssl verify -CAfile till/bundle.0.pem -untrusted svid/svid.pem svid/svid.pem; }
+
+recovery() {
+    three_servers
+    for n in 1 2 3 4; do stop "$n"; done
+    recover 2
+    launch 2
+    eventually at 2 agent allow-returns
+    eventually verifies_offline 2
+    eventually is_signed_for till
+    start 1
+    at 2 invite server | set_up 5 join
+    start 5
+    at 2 rotate -kind x509
+    verifies 5 shop/new
+    is_well 1
+}
+
+recovered_copy() {
+    shop
+    stop 2
+    cp -a 2 3
+    sed -i "s|$PWD/2/|$PWD/3/|; s/:$((PORT + 6))/:$((PORT + 9))/; s/:$((PORT + 7))/:$((PORT + 10))/; s/:$((PORT + 8))/:$((PORT + 11))/" 3/chancery.toml
+    start 2
+    recover 3
+    launch 3
+    eventually refuses department_cluster_contested at 1 status -check
+    refuses . at 3 rotate -kind x509 -wait 5s
+    at 2 rotate -kind x509
+    at 1 cluster retire-child "$(cluster_id 3)"
+    is_well 1
+    verifies 2 shop/real
+}
+
+retire() {
+    shop
+    at 1 invite host shop/direct | chancery-agent join -dir direct
+    at 1 entry create -parentID "$S/shop/direct" -spiffeID "$S/shop/api" -selector "unix:uid:$UID"
+    run_agent direct
+    eventually is_signed_for direct
+    at 1 invite admin rita -role administrator -department shop | as rita login -invitation
+    host 1 other ''
+    refuses 'department retire' at 1 department delete shop
+    refuses -yes at 1 department retire shop
+    for kind in servers hosts entries roles keys 'stays valid until.*rotate -compromised'; do grep -q "$kind" out; done
+    is_signed_for direct
+
+    at 1 department retire shop -yes
+    for list in 'department list' 'host list' 'entry show' 'role list' 'invite list' 'cluster children'; do
+        # shellcheck disable=SC2086
+        lacks shop at 1 $list
+    done
+    fails as rita host list
+    eventually fails is_signed_for direct
+    eventually fails verifies 2 shop/late
+    is_signed_for other
+    is_well 1
+}
+
+wrong_enrolment() {
+    first
+    at 1 invite department lab | set_up 2 join
+    sed -i 's|^enrolment_file|department_prefix = "/shop"\n&|' 2/chancery.toml
+    refuses 'department lab' chancery validate -config 2/chancery.toml
+    sed -i 's|"/shop"|"/lab"|' 2/chancery.toml
+    start 2
+}
+
+"$1"

@@ -1,0 +1,13 @@
+//! When a host may return with its lasting key. The steps are in `lasting_keys.sh`.
+
+use crate::scenario::run;
+
+#[test]
+fn hosts_return_after_restore_rotation_and_twenty_days() -> anyhow::Result<()> {
+    run("lasting_keys.sh", "restore_rotate_and_sleep")
+}
+
+#[test]
+fn old_copy_of_a_disk_is_refused_before_and_after_a_restore() -> anyhow::Result<()> {
+    run("lasting_keys.sh", "old_copies")
+}

@@ -1,0 +1,78 @@
+# shellcheck shell=bash
+# The scenarios of lasting_keys.rs.
+# shellcheck disable=SC2119 # The flags of first are optional.
+set -u
+# shellcheck source=tests/tests/integration/scenario.sh
+. "$(dirname "$0")/scenario.sh"
+mkdir clock backups
+export CHANCERY_FAULT_CLOCK_DIR=$PWD/clock
+echo 0 >clock/skipped
+
+skip() { echo $(($(<clock/skipped) + $1 * 1000)) >clock/next && mv clock/next clock/skipped; }
+renewals() { grep -c 'rotated agent SVID\|returned with the key' "$1.log" || true; }
+has_renewed() { [ "$(renewals "$1")" -gt "$2" ]; }
+half_an_hour() {
+    local name
+    declare -A before
+    for name; do before[$name]=$(renewals "$name"); done
+    skip 2000
+    for name; do eventually has_renewed "$name" "${before[$name]}"; done
+}
+copy_disk() { cp -a "$1" "$2" && sed -i "s|$PWD/$1/|$PWD/$2/|" "$2/agent.toml"; }
+back_up() { chancery backup full -config 1/chancery.toml -directory backups; }
+restore() {
+    mv 1/chancery.recovery-key .
+    stop 1
+    rm -r 1
+    set_up 1 init -restore backups/*.age -recoveryKeyFile chancery.recovery-key
+    start 1
+}
+verifies_now() {
+    is_signed_for "$1" &&
+        chancery-agent api fetch x509 -socketPath "$1/public/api.sock" -write "$1" &&
+        openssl verify -attime $(($(date +%s) + $(<clock/skipped) / 1000)) -CAfile <(at 1 bundle show) -untrusted "$1/svid.0.pem" "$1/svid.0.pem"
+}
+is_refused() { eventually grep -E 'refus|denied' "$1.log" && fails is_signed_for "$1"; }
+
+restore_rotate_and_sleep() {
+    first
+    for name in awake asleep locked; do host 1 "$name" ''; done
+    at 1 lock -host locked -reason test
+    back_up
+    for _ in 1 2 3; do half_an_hour awake asleep; done
+    stop asleep
+    restore
+    at 1 rotate -compromised -force
+    fails is_signed_for awake
+    at 1 agent allow-returns
+    eventually verifies_now awake
+    for _ in 1 2 3 4; do skip $((5 * 86400)); eventually verifies_now awake; done
+    run_agent asleep
+    eventually verifies_now asleep
+    fails is_signed_for locked
+}
+
+old_copies() {
+    first
+    host 1 db ''
+    stop db
+    copy_disk db early
+    copy_disk db late
+    run_agent db
+    for _ in 1 2 3; do half_an_hour db; done
+    run_agent early
+    is_refused early
+    stop early
+
+    back_up
+    for _ in 1 2; do half_an_hour db; done
+    restore
+    at 1 agent allow-returns
+    eventually verifies_now db
+    run_agent late
+    is_refused late
+    eventually prints host_key_copied at 1 cluster status
+    verifies_now db
+}
+
+"$1"

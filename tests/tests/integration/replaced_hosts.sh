@@ -1,0 +1,153 @@
+# shellcheck shell=bash
+# The scenarios of replaced_hosts.rs.
+# shellcheck disable=SC2119 # The flags of first are optional.
+set -u
+# shellcheck source=tests/tests/integration/scenario.sh
+. "$(dirname "$0")/scenario.sh"
+
+hosts() { prints "^$1 attested" at 1 agent count; }
+entry() { at 1 entry create -parentID "$S/$1" -spiffeID "$S/$2" -selector "unix:uid:$UID"; }
+token_host() { # the server, a folder, the name, perhaps a token
+    mkdir "$2"
+    at "$1" bundle show >"$2/bundle.pem"
+    echo "${4:-$(at "$1" token generate -spiffeID "$S/$3" | awk '{ print $2 }')}" >"$2/token"
+    cat >"$2/agent.toml" <<TOML
+trust_domain = "example.org"
+servers = ["127.0.0.1:$((PORT + 3 * $1))"]
+trust_bundle_path = "$PWD/$2/bundle.pem"
+data_dir = "$PWD/$2/data"
+socket_path = "$PWD/$2/public/api.sock"
+join_token_file = "$PWD/$2/token"
+TOML
+    run_agent "$2"
+}
+# Runs a command on a machine with another ID.
+on_clone() {
+    echo 0123456789abcdef0123456789abcdef >clone-id
+    unshare -c --keep-caps -m bash -c 'mount --bind clone-id /etc/machine-id && exec "$@"' - "$@"
+}
+
+replace() {
+    first
+    host 1 db ''
+    at 1 invite host db | chancery-agent join -dir db
+    hosts 1
+    prints 'warning: .*-replaces' at 1 invite host db
+    at 1 invite host db >again
+    refuses '-replaces' chancery-agent join -dir other -invitationFile again
+    refuses 'host group' at 1 invite host db -count 2
+
+    at 1 invite host db -replaces | chancery-agent join -dir new
+    is_signed_for db
+    run_agent new
+    eventually is_signed_for new
+    hosts 1
+    eventually fails is_signed_for db
+    refuses '-replaces' chancery-agent join -dir db -invitationFile again
+    is_well 1
+}
+
+locked_name() {
+    first
+    host 1 db ''
+    at 1 invite host db >earlier
+    at 1 lock -host db -reason test
+    refuses 'locked.*-replaces' at 1 invite host db
+    refuses 'locked' at 1 token generate -spiffeID "$S/db"
+    refuses invitation chancery-agent join -dir thief -invitationFile earlier
+    at 1 agent evict -spiffeID db
+    refuses 'locked.*-replaces' at 1 invite host db
+    at 1 invite host db -replaces | chancery-agent join -dir new
+    run_agent new
+    eventually is_signed_for new
+    fails is_signed_for db
+
+    at 1 agent ban -spiffeID db
+    refuses 'banned.*-replaces' at 1 invite host db
+}
+
+groups() {
+    first
+    entry pool web
+    at 1 invite host pool -count 2 >pool
+    for dir in a b; do chancery-agent join -dir "$dir" <pool >"$dir.joined"; run_agent "$dir"; done
+    for dir in a b; do eventually is_signed_for "$dir"; done
+    at 1 lock -host "$(grep -oE 'pool@[0-9a-f]{8}' a.joined)" -reason test
+    at 1 invite host pool | chancery-agent join -dir c
+    run_agent c
+    eventually is_signed_for c
+    is_signed_for b
+
+    # The entry stays while another member can use it.
+    lacks 'entries' at 1 host remove "$(grep -oE 'pool@[0-9a-f]{8}' b.joined)" -yes
+    is_signed_for c
+
+    entry spire-style api
+    for dir in d e; do token_host 1 "$dir" spire-style; done
+    for dir in d e; do eventually is_signed_for "$dir"; done
+    lacks hosts_share_name at 1 cluster status
+}
+
+remove() {
+    first
+    host 1 db ''
+    host 1 other ''
+    entry web web/child
+    entry db ledger
+    entry ledger ledger/child
+    at 1 invite host db >open
+    prints '^Hosts +: 2$' at 1 status
+    grep -qE '^Entries +: 5$' out
+    [ "$(at 1 entry list | grep -c "$S/\|/web\|/ledger")" = 5 ]
+
+    refuses 'ledger/child' at 1 host remove db
+    grep -q -- -yes out
+    lacks 'web/child' at 1 host remove db -dryRun
+    hosts 2
+    prints 'invitations \(1\)' at 1 host remove db -yes
+    hosts 1
+    eventually fails is_signed_for db
+    refuses invitation chancery-agent join -dir late -invitationFile open
+    lacks ledger at 1 entry show
+    prints '^Entries +: 2$' at 1 status
+    is_signed_for other
+    refuses 'not found' at 1 host remove db -yes
+    host 1 db ''
+}
+
+unused_tokens() {
+    first
+    at 1 department create shop
+    token=$(at 1 token generate -spiffeID "$S/db" | awk '{ print $2 }')
+    at 1 cluster token >node-token
+    at 1 department enrol shop -write enrolment.json
+    for list in 'entry show' 'entry list' 'invite list' 'host list' 'audit search'; do
+        # shellcheck disable=SC2086
+        lacks "$token" at 1 $list
+    done
+    at 1 invite list >open
+    for kind in join-token node-token enrolment; do grep -q "$kind" open; done
+    token_host 1 db db "$token"
+    eventually prints "join_token/$token" at 1 entry show
+}
+
+clone() {
+    first
+    host 1 db ''
+    stop db
+    cp -a db copy
+    sed -i "s|$PWD/db/|$PWD/copy/|" copy/agent.toml
+    run_agent db
+    refuses 'is a clone' on_clone timeout 60 chancery-agent run -config copy/agent.toml
+    at 1 invite host db 2>/dev/null | refuses -replaces on_clone chancery-agent join -dir copy
+    entry second api
+    at 1 invite host second | on_clone chancery-agent join -dir copy
+    on_clone chancery-agent run -config copy/agent.toml >>copy.log 2>&1 &
+    PID[copy]=$!
+    eventually is_signed_for copy
+    lacks "$S/web" chancery-agent api fetch x509 -socketPath copy/public/api.sock
+    eventually is_signed_for db
+    hosts 2
+}
+
+"$1"

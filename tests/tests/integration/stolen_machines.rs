@@ -1,0 +1,18 @@
+//! What `lock -host` and `lock -server` do without further commands. The steps are in `stolen_machines.sh`.
+
+use crate::scenario::run;
+
+#[test]
+fn lock_host_ends_credentials_of_deleted_entries_and_sign_ins() -> anyhow::Result<()> {
+    run("stolen_machines.sh", "host_lock")
+}
+
+#[test]
+fn lock_server_removes_a_member_and_replaces_the_keys() -> anyhow::Result<()> {
+    run("stolen_machines.sh", "member")
+}
+
+#[test]
+fn lock_server_of_a_department_asks_about_servers_that_joined_through_it() -> anyhow::Result<()> {
+    run("stolen_machines.sh", "department_server")
+}
