@@ -51,7 +51,8 @@ class Operations:
         self.root.servers.remove(lost)
         lost.new_disk()
         new = lost if rng.random() < 0.5 else self.world.machine("s")
-        invitation = self.persist(lambda: self.root.any().call("invite", "server", "-replaces", node))
+        # The leader may not have noticed the loss yet.
+        invitation = self.persist(lambda: self.root.any().call("invite", "server", "-replaces", node, "-force"))
         self.persist(self.root.join, new, invitation)
 
     def remove(self, servers, *flags):
