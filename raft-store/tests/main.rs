@@ -38,6 +38,8 @@ mod sampled_departments;
 #[cfg(test)]
 mod sampled_faults;
 #[cfg(test)]
+mod sampled_hosts;
+#[cfg(test)]
 mod sampled_invitations;
 #[cfg(test)]
 mod sampled_locks;

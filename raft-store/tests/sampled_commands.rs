@@ -436,7 +436,8 @@ pub(crate) fn commands() -> Vec<(String, Sample)> {
         .chain(crate::sampled_locks::commands())
         .chain(crate::sampled_faults::commands())
         .chain(crate::sampled_revocations::commands())
-        .chain(crate::sampled_rotations::commands());
+        .chain(crate::sampled_rotations::commands())
+        .chain(crate::sampled_hosts::commands());
     all.map(|command| {
         let name = format!("command-{}", command.name());
         let encode = |p: &Proposal| codec::encode_proposal(p);

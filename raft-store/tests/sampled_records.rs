@@ -241,6 +241,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             return_key: Vec::new(),
             serial: "2".into(),
             expires_at: 1_800_007_200,
+            has_called: false,
         }],
         can_reattest: true,
         agent_version: "1.14.0".into(),

@@ -68,6 +68,7 @@ pub(crate) fn commands() -> Vec<Command> {
 
 pub(crate) fn records() -> Vec<(String, Sample)> {
     let rotations = Rotations {
+        stolen_nodes: Vec::new(),
         last: Some(Rotation {
             sequence: 1,
             reason: 2,

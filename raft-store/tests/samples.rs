@@ -244,6 +244,7 @@ fn samples() -> Vec<(String, Sample)> {
         .chain(crate::sampled_origins::records())
         .chain(crate::sampled_revocations::records())
         .chain(crate::sampled_rotations::records())
+        .chain(crate::sampled_hosts::records())
         .chain(single)
         .collect()
 }

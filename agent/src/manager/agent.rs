@@ -34,7 +34,6 @@ use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 use self::displaced::Displacements;
-use self::renewal::Method;
 use self::schedule::Doubts;
 use self::state_file::StateFile;
 use super::AgentError;
@@ -513,10 +512,7 @@ impl Agent {
             return Ok(());
         } else if reason == Reason::AgentBanned {
             tracing::warn!(%error, "Agent is banned: removing SVID and shutting down");
-        } else if reason == Reason::AgentNotActive
-            && self.request_and_use(Method::Return).await.is_ok()
-        {
-            // After a restart with a full disk, the stored SVID is outdated but its key is current.
+        } else if self.returns_after(reason).await {
             return Ok(());
         } else {
             tracing::error!(%error, "Agent needs to re-attest: removing SVID and shutting down");

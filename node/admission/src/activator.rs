@@ -162,6 +162,7 @@ mod tests {
                 return_key: Vec::new(),
                 serial: "2".into(),
                 expires_at: 0,
+                has_called: false,
             }],
             ..Agent::default()
         };

@@ -658,6 +658,7 @@ mod tests {
             return_key: Vec::new(),
             serial: "8".into(),
             expires_at: 0,
+            has_called: false,
         }];
         let known = Agent {
             path: "/spire/agent/known".into(),
@@ -757,6 +758,7 @@ mod tests {
             return_key: Vec::new(),
             serial: serial.into(),
             expires_at: 0,
+            has_called: false,
         };
         let agent = Agent {
             path: AGENT.into(),

@@ -47,11 +47,14 @@ pub fn succession(
     }
 }
 
-/// The cluster that a department is bound to.
-pub fn of_department<'a>(directory: &'a Directory, department: &Department) -> Option<&'a Child> {
+/// Whether a department is bound to a cluster. That begins with its first server, a moment before its first report.
+pub fn is_bound(directory: &Directory, department: &Department) -> bool {
     directory
         .children_of(&department.server_path())
-        .find(|child| child.is_current())
+        .any(Child::is_current)
+        || directory
+            .enrolled_servers(department)
+            .any(|agent| !agent.is_removed_node())
 }
 
 /// Whether the reports of this cluster may change what others rely on.

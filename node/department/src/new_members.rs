@@ -42,9 +42,17 @@ pub(crate) fn waiting(directory: &Directory, report: &ClusterReport) -> Option<S
     if ids.is_empty() || admitted.is_empty() {
         return None;
     }
-    let step = locked_warning(directory, name).unwrap_or_else(|| {
-        format!("run `chancery department enrol {name} -member {ids} -write -`")
-    });
+    let is_suspended = directory
+        .departments()
+        .get(name)
+        .is_some_and(|department| department.suspended);
+    let suspension = is_suspended
+        .then(|| "its members can vouch for it after `chancery department resume`".to_owned());
+    let step = locked_warning(directory, name)
+        .or(suspension)
+        .unwrap_or_else(|| {
+            format!("run `chancery department enrol {name} -member {ids} -write -`")
+        });
     Some(format!(
         "department {name} waits for the admission of node {ids}: {step}"
     ))

@@ -206,6 +206,7 @@ fn repeat(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         serial: command.serial.clone(),
         expires_at: recorded_expiry(txn, command.expires_at, &command.return_key),
         return_key: command.return_key.clone(),
+        has_called: false,
     });
     txn.put_agent(&agent);
     note_holder(txn, command.holder.as_ref())
@@ -266,10 +267,16 @@ pub(super) fn renew(txn: &mut Txn<'_>, command: &RenewAgent) -> Ruling {
         true => agent.expires_at,
         false => recorded_expiry(txn, command.expires_at, &command.return_key),
     };
+    if !command.caller_serial.is_empty() && !agent.lasting_key.is_empty() {
+        for svid in &mut agent.pending {
+            svid.has_called = svid.unrecorded().is_some();
+        }
+    }
     agent.add_pending(PendingSvid {
         serial: command.serial.clone(),
         expires_at,
         return_key: command.return_key.clone(),
+        has_called: false,
     });
     txn.put_agent(&agent);
     note_holder(txn, command.holder.as_ref())

@@ -188,8 +188,22 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneChildren) -> Ruling {
 }
 
 pub(super) fn retire(txn: &mut Txn<'_>, command: &RetireChild) -> Ruling {
-    let child = txn.child(&command.path, &command.cluster_id)?;
     let keys = keys_of(txn, &command.path, &command.cluster_id)?;
+    // A department's cluster has keys a moment before its first report.
+    let is_unreported = !keys.is_empty()
+        && !command.cluster_id.is_empty()
+        && command.path.starts_with(Department::SERVERS)
+        && txn.is_upgraded()?;
+    let unreported = Child {
+        path: command.path.clone(),
+        cluster_id: command.cluster_id.clone(),
+        first_seen: txn.now(),
+        last_seen: txn.now(),
+        ..Child::default()
+    };
+    let child = txn
+        .child(&command.path, &command.cluster_id)?
+        .or(is_unreported.then_some(unreported));
     let has_entry = match &child {
         Some(child) if txn.is_upgraded()? => txn
             .entries_named(&child.path)?

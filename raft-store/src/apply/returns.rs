@@ -110,11 +110,10 @@ pub(super) fn note_member(txn: &mut Txn<'_>, command: &NoteDownstreamMember) -> 
             let is_survivor = command.past_cluster_ids.contains(&known.cluster_id)
                 && !(known.refused || known.is_stolen || known.is_unconfirmed || agent.is_banned());
             match is_survivor.then(|| standing(txn, new)).transpose()? {
-                // Its cluster has to report first.
-                Some(None) => return Ok(Err(Refusal::Conflict)),
-                found => found
-                    .flatten()
-                    .is_some_and(|standing| standing != ChildStanding::Retired),
+                Some(Some(ChildStanding::Current)) => true,
+                // The record stays with the original until this cluster counts, because it may be a copy.
+                Some(_) => return Ok(Err(Refusal::Conflict)),
+                None => false,
             }
         }
         _ => true,

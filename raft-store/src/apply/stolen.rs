@@ -9,10 +9,19 @@ use crate::model::{Agent, DownstreamMember, MemberRole, OwedRotation, Rotations}
 use crate::store::StoreError;
 use crate::view::Txn;
 
-/// Most stolen cluster secrets that are remembered.
-const SECRETS_MAX: usize = 64;
+/// Most stolen members, and most cluster secrets, that are remembered.
+const REMEMBERED_MAX: usize = 64;
 
+/// A repeat only confirms members.
 pub(super) fn remove_member(txn: &mut Txn<'_>, command: &RemoveStolenMember) -> Ruling {
+    let mut all = txn.rotations()?;
+    if all.stolen_nodes.contains(&command.node_id) {
+        if all.owed.is_some() {
+            owe(&mut all, &command.rotation);
+            txn.put_rotations(&all);
+        }
+        return Ok(Ok(Outcome::default()));
+    }
     if let Some(mut stolen) = txn.member(command.node_id)? {
         stolen.is_disk_safe = false;
         txn.put_member(&stolen);
@@ -34,13 +43,16 @@ pub(super) fn remove_member(txn: &mut Txn<'_>, command: &RemoveStolenMember) -> 
         .and_then(|actor| actor.principal.as_ref());
     end_access(txn, caller.map_or(&[], |caller| &caller.sign_in))?;
     let mut all = txn.rotations()?;
+    all.stolen_nodes.push(command.node_id);
+    all.stolen_nodes
+        .drain(..all.stolen_nodes.len().saturating_sub(REMEMBERED_MAX));
     if !command.secret_sha256.is_empty() {
         add_missing(
             &mut all.stolen_secrets,
             std::slice::from_ref(&command.secret_sha256),
         );
         all.stolen_secrets
-            .drain(..all.stolen_secrets.len().saturating_sub(SECRETS_MAX));
+            .drain(..all.stolen_secrets.len().saturating_sub(REMEMBERED_MAX));
     }
     let owed = owe(&mut all, &command.rotation);
     add_missing(&mut owed.node_ids, &[command.node_id]);

@@ -99,6 +99,7 @@ impl Unrecorded {
                     serial: agent.serial.clone(),
                     expires_at: agent.expires_at,
                     return_key: std::mem::replace(&mut agent.return_key, UNKNOWN_KEY.to_vec()),
+                    has_called: false,
                 };
                 agent.pending.insert(0, known);
             }

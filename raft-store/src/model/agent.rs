@@ -20,6 +20,9 @@ pub struct PendingSvid {
     /// As [`Agent::return_key`].
     #[prost(bytes = "vec", tag = "3")]
     pub return_key: Vec<u8>,
+    /// For unrecorded SVIDs: the agent has called with one, so its lasting key no longer counts.
+    #[prost(bool, tag = "4")]
+    pub has_called: bool,
 }
 
 impl PendingSvid {
@@ -28,6 +31,7 @@ impl PendingSvid {
         Self {
             serial: format!("{}..{}", signed.start(), signed.end()),
             expires_at: *signed.end(),
+            has_called: false,
             return_key: Vec::new(),
         }
     }

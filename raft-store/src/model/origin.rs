@@ -221,7 +221,8 @@ impl Agent {
                 .filter_map(|entry| entry.spiffe_path.strip_prefix(super::Department::SERVERS));
             closed.extend(departments.take(1).map(|name| member.origin(name)));
         }
-        closed.dedup();
+        let mut seen = std::collections::BTreeSet::new();
+        closed.retain(|origin| seen.insert(origin.clone()));
         closed
     }
 }

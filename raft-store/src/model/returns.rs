@@ -133,6 +133,7 @@ impl Agent {
         let open_until = self.expires_at.saturating_add(window.into());
         self.pending
             .iter()
+            .filter(|svid| !svid.has_called)
             .filter_map(PendingSvid::unrecorded)
             .filter(|_| self.has_lasting_key(proof))
             .map(|signed| match *signed.start() <= open_until {

@@ -20,6 +20,9 @@ pub struct Rotations {
     /// Digests of the cluster secrets that stolen servers knew, the oldest first. No server joins by one of them.
     #[prost(bytes = "vec", repeated, tag = "4")]
     pub stolen_secrets: Vec<Vec<u8>>,
+    /// The members that were shut out as stolen, the oldest first.
+    #[prost(uint64, repeated, tag = "5")]
+    pub stolen_nodes: Vec<u64>,
 }
 
 /// A rotation that waits until stolen servers can no longer get its keys. The leader begins it then.

@@ -31,3 +31,8 @@ fn department_retire_removes_all_that_it_has() -> anyhow::Result<()> {
 fn enrolment_of_another_department_is_refused() -> anyhow::Result<()> {
     run("department_clusters.sh", "wrong_enrolment")
 }
+
+#[test]
+fn suspended_department_vouches_for_nobody() -> anyhow::Result<()> {
+    run("department_clusters.sh", "suspended")
+}

@@ -9,7 +9,8 @@ cluster_id() { at "$1" cluster status | awk '/^Cluster/ && !seen++ { print $3 }'
 # The parent is machine 1, and the department's first server machine 2.
 shop() {
     first
-    at 1 invite department shop | set_up 2 join
+    # Without spare tokens, further servers need a member that vouches for them.
+    at 1 invite department shop -count 1 | set_up 2 join
     start 2
     host 2 till /shop
 }
@@ -72,6 +73,18 @@ recovery() {
     is_well 1
 }
 
+suspended() {
+    shop
+    at 1 department suspend shop
+    at 2 invite server | set_up 3 join
+    launch 3
+    eventually prints 'department resume' at 1 status
+    prints '^1 attested' at 1 agent count
+    at 1 department resume shop
+    eventually prints '^2 attested' at 1 agent count
+    eventually verifies 3 shop/new
+}
+
 recovered_copy() {
     shop
     stop 2
@@ -82,9 +95,12 @@ recovered_copy() {
     launch 3
     eventually refuses department_cluster_contested at 1 status -check
     refuses . at 3 rotate -kind x509 -wait 5s
-    at 2 rotate -kind x509
+    at 1 lock -server shop/1 -reason test -dryRun
     at 1 cluster retire-child "$(cluster_id 3)"
+    stop 3
+    at 2 rotate -kind x509
     is_well 1
+    is_well 2
     verifies 2 shop/real
 }
 

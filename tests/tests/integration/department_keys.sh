@@ -86,7 +86,7 @@ replaced_enrolment() {
 
 # The steps of "A cluster in the wrong department" in docs/reference/departments.md.
 wrong_department() {
-    local old cluster server entry
+    local old cluster
     department shop
     old=$(jwt_key)
     eventually prints "$old" at 1 bundle show -format spiffe
@@ -95,12 +95,7 @@ wrong_department() {
     stop 2
     chancery set-aside -dir 2 -yes
     cluster=$(at 1 cluster children | grep -oE '[0-9a-f]{8}-[0-9a-f-]{27}')
-    server=$(at 1 host list | grep -o '^department:shop[^ ]*')
-    at 1 agent evict -spiffeID "$server"
-    refuses 'delete the entry first' at 1 cluster retire-child "$cluster"
-    at 1 entry show -downstream >entries
-    awk '/^Entry ID/ { print $4 }' entries | while read -r entry; do at 1 entry delete -entryID "$entry"; done
-    at 1 cluster retire-child "$cluster"
+    eventually at 1 cluster retire-child "$cluster"
     lacks "$old" at 1 bundle show -format spiffe
 
     at 1 invite department pay | set_up 2 join

@@ -158,7 +158,6 @@ servers = ["127.0.0.1:$((PORT + 3))"]
 trust_bundle_path = "$PWD/web-1/bundle.pem"
 data_dir = "$PWD/$DATA"
 socket_path = "$PWD/web-1/public/api.sock"
-watch_revocations = true
 node_attestor.x509pop = { private_key_path = "$PWD/web-1/key.pem", certificate_path = "$PWD/web-1/svid.pem" }
 TOML
     run_agent web-1

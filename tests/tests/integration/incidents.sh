@@ -154,10 +154,10 @@ stolen_host() {
     prints "Would lock web-1" at 1 lock -host web-1 -reason test -dryRun
     prints 'Nothing is locked' at 1 lock list
 
-    prints "Rekeyed $S/deploy, because" follow a-stolen-host 'A host'
-    grep -q "chancery rekey -spiffeID $S/web" out
+    prints "Rekeyed $S/deploy" follow a-stolen-host 'A host'
+    grep -q "Rekeyed.*$S/web" out
     grep -q 'Certificates from before.*until 20' out
-    [ "$(grep -c 'new keys: 1 of 1' out)" = 2 ]
+    grep -q 'new keys: 1 of 1' out
     refuses 'was rekeyed' administers stolen
     copy_svid web-2 "$S/deploy" honest
     administers honest

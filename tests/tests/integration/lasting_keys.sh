@@ -36,16 +36,18 @@ is_refused() { eventually grep -E 'refus|denied' "$1.log" && fails is_signed_for
 
 restore_rotate_and_sleep() {
     first
-    for name in awake asleep locked; do host 1 "$name" ''; done
+    for name in awake paused asleep locked; do host 1 "$name" ''; done
     at 1 lock -host locked -reason test
     back_up
-    for _ in 1 2 3; do half_an_hour awake asleep; done
+    for _ in 1 2 3; do half_an_hour awake paused asleep; done
     stop asleep
+    kill -STOP "${PID[paused]}"
     restore
-    at 1 rotate -compromised -force
-    fails is_signed_for awake
+    at 1 rotate -compromised -force -wait 1s
+    kill -CONT "${PID[paused]}"
+    eventually grep 'returns are paused' paused.log
     at 1 agent allow-returns
-    eventually verifies_now awake
+    for name in awake paused; do eventually verifies_now "$name"; done
     for _ in 1 2 3 4; do skip $((5 * 86400)); eventually verifies_now awake; done
     run_agent asleep
     eventually verifies_now asleep
@@ -66,13 +68,14 @@ old_copies() {
 
     back_up
     for _ in 1 2; do half_an_hour db; done
+    before=$(renewals db)
     restore
     at 1 agent allow-returns
-    eventually verifies_now db
+    eventually has_renewed db "$before"
     run_agent late
     is_refused late
     eventually prints host_key_copied at 1 cluster status
-    verifies_now db
+    eventually verifies_now db
 }
 
 "$1"

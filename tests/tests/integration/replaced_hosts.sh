@@ -22,10 +22,8 @@ TOML
     run_agent "$2"
 }
 # Runs a command on a machine with another ID.
-on_clone() {
-    echo 0123456789abcdef0123456789abcdef >clone-id
-    unshare -c --keep-caps -m bash -c 'mount --bind clone-id /etc/machine-id && exec "$@"' - "$@"
-}
+echo 0123456789abcdef0123456789abcdef >clone-id
+ON_CLONE=(unshare -c --keep-caps -m bash -c 'mount --bind clone-id /etc/machine-id && exec "$@"' -)
 
 replace() {
     first
@@ -138,11 +136,11 @@ clone() {
     cp -a db copy
     sed -i "s|$PWD/db/|$PWD/copy/|" copy/agent.toml
     run_agent db
-    refuses 'is a clone' on_clone timeout 60 chancery-agent run -config copy/agent.toml
-    at 1 invite host db 2>/dev/null | refuses -replaces on_clone chancery-agent join -dir copy
+    refuses 'is a clone' "${ON_CLONE[@]}" timeout 60 chancery-agent run -config copy/agent.toml
+    at 1 invite host db 2>/dev/null | refuses -replaces "${ON_CLONE[@]}" chancery-agent join -dir copy
     entry second api
-    at 1 invite host second | on_clone chancery-agent join -dir copy
-    on_clone chancery-agent run -config copy/agent.toml >>copy.log 2>&1 &
+    at 1 invite host second | "${ON_CLONE[@]}" chancery-agent join -dir copy
+    "${ON_CLONE[@]}" chancery-agent run -config copy/agent.toml >>copy.log 2>&1 &
     PID[copy]=$!
     eventually is_signed_for copy
     lacks "$S/web" chancery-agent api fetch x509 -socketPath copy/public/api.sock

@@ -118,7 +118,7 @@ is_trusted_signer() { sign_at "$1" "$2" && accepted "$2/svid.pem" && validate we
 refusals() {
     case $1 in
     kept) grep -c 'identity at the parent.*the upstream CA refused' 2.log ;;
-    wiped) grep -c "${REFUSAL:-admits no new hosts}" 1.log ;;
+    wiped) grep -c 'admits no new hosts\|join token does not exist' 1.log ;;
     esac || true
 }
 has_more_refusals() { [ "$(refusals "$1")" -gt "$2" ]; }
@@ -143,7 +143,6 @@ department_server() {
     first
     at 1 invite department shop -count 5 | set_up 2 join
     start 2
-    victim=$(agent_ids)
     at 2 invite server -count 2 >servers
     for n in 3 4; do set_up "$n" join <servers; start "$n"; done
     eventually has_voters 2
@@ -155,9 +154,10 @@ department_server() {
     cp -a 2 disk
 
     section="A department's server"
-    prints "rotate -compromised -downstream $S/chancery/departments/shop" follow a-stolen-host "$section" "/ lock /!d; s|AGENT-ID|$victim|"
+    # Both other servers have joined through the stolen one, so the rotation waits until both are confirmed.
+    refuses confirmServer follow a-stolen-host "$section" 's|shop/3|shop/1 -confirmServer 2|'
+    eventually lacks '^1 ' at 3 cluster members
     server_stays_out
-    eventually follow a-stolen-host "$section" "/ remove /!d; s|NODE-ID|1 -socketPath $PWD/3/admin.sock|"
     # The thief makes a cluster of the one server, so that it can ask the parent for a new CA.
     stop 2
     rm -r 2; mv disk 2
@@ -168,9 +168,7 @@ department_server() {
     accepted stolen/svid.pem
     validate web-1 "$(<stolen/token)"
 
-    follow a-stolen-host "$section" '/ rotate /!d; s/$/ -wait 1s/'
-    # The rotation has ended the enrolment's tokens.
-    REFUSAL='join token does not exist'
+    follow a-stolen-host "$section" 's|shop/3|shop/1 -confirmServer 2 -confirmServer 3 -force -wait 1s|'
     is_untrusted stolen/svid.pem
     eventually refuses 'key' validate web-1 "$(<stolen/token)"
     server_stays_out

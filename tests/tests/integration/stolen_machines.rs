@@ -14,5 +14,5 @@ fn lock_server_removes_a_member_and_replaces_the_keys() -> anyhow::Result<()> {
 
 #[test]
 fn lock_server_of_a_department_asks_about_servers_that_joined_through_it() -> anyhow::Result<()> {
-    run("stolen_machines.sh", "department_server")
+    run("stolen_machines.sh", "department_member")
 }

@@ -35,22 +35,29 @@ member() {
     host 1 web-1 ''
     mkdir stolen
     at 3 x509 mint -spiffeID "$S/forged" -write stolen
+    at 3 invite server | set_up 4 join
+    start 4
     at 3 invite server >planted
     at 1 invite admin rita -role responder | as rita login -invitation
     refuses 'still a member' as rita lock -server 3 -reason test
     prints 'Would remove node 3' at 1 lock -server 3 -reason test -dryRun
     trusted stolen
 
-    at 1 lock -server 3 -reason test -confirmServer 2
+    refuses '-confirmServer 4' at 1 lock -server 3 -reason test -force -wait 1s
+    grep -q 'thief may have added' out
+    is_signed_for web-1
+    at 1 lock -server 3 -reason test -confirmServer 4 -force -wait 1s
     fails trusted stolen
     lacks '^3 ' at 1 cluster members
-    refuses invitation set_up 4 join -invitationFile planted
+    refuses invitation set_up 5 join -invitationFile planted
     eventually is_signed_for web-1
     verifies 2 after
-    at 1 lock -server 3 -reason test -dryRun
+    at 1 invite host later >later
+    prints 'shut out already' at 1 lock -server 3 -reason test
+    chancery-agent join -dir later-host -invitationFile later
 }
 
-department_server() {
+department_member() {
     first
     at 1 invite department shop | set_up 2 join
     start 2
@@ -58,16 +65,16 @@ department_server() {
     for n in 3 4; do set_up "$n" join <servers; start "$n"; done
     eventually has_voters 2
     host 2 till /shop
-    # Node 4 joins through node 3, which is then stolen.
+    # Machine 5 is node 4. It joins through node 3, which is then stolen.
     at 4 invite server | set_up 5 join
     start 5
     mkdir stolen
     at 4 x509 mint -spiffeID "$S/shop/forged" -write stolen
     eventually prints 'node 4.*' at 1 lock -server shop/3 -reason test -dryRun
 
-    refuses 'confirmServer' at 1 lock -server shop/3 -reason test
+    refuses 'confirmServer' at 1 lock -server shop/3 -reason test -force -wait 1s
     eventually lacks '^3 ' at 2 cluster members
-    at 1 lock -server shop/3 -reason test -confirmServer 2 -confirmServer 4 -confirmServer 1
+    at 1 lock -server shop/3 -reason test -confirmServer 2 -confirmServer 4 -confirmServer 1 -force -wait 1s
     fails trusted stolen
     for n in 2 3 5; do eventually verifies "$n" shop/after; done
     eventually is_signed_for till

@@ -13,9 +13,9 @@ use chancery_client::tls::is_stranger;
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::renewal::Need;
+use super::renewal::{Method, Need};
 use super::schedule::RETRY_PAUSE;
-use super::{Agent, ClusterError};
+use super::{AGENT_REFUSED, Agent, ClusterError, Reason};
 use crate::attest::{self, START_TIMEOUT};
 use crate::manager::AgentError;
 
@@ -61,6 +61,28 @@ impl Agent {
             self.pause(&mut backoff).await;
         }
         Ok(())
+    }
+
+    /// Tries a return for an SVID that the cluster refuses before its expiry. That SVID is outdated after a restart
+    /// with a full disk, and its CA may have been revoked after a restore. Returns whether the agent continues.
+    pub(super) async fn returns_after(&self, reason: Reason) -> bool {
+        let has_window = lock(&self.return_window).is_some_and(|seconds| seconds > 0);
+        if !(reason == Reason::AgentNotActive || reason == Reason::AgentNotAttested && has_window) {
+            return false;
+        }
+        match self.request_and_use(Method::Return).await {
+            Ok(()) => true,
+            Err(error) => {
+                let is_paused = matches!(&error, ClusterError::ReturnRefused(status) if status.code() == Code::FailedPrecondition);
+                let may_succeed =
+                    has_window && (is_paused || matches!(error, ClusterError::Call(..)));
+                if may_succeed {
+                    tracing::warn!(%error, "the cluster refuses this agent; retrying");
+                    AGENT_REFUSED.raise("", &error);
+                }
+                may_succeed
+            }
+        }
     }
 
     /// Returns whether the window is known now.

@@ -251,7 +251,7 @@ fn instructions(invitation: &api::Invitation) -> String {
             format!("{} as {name}", text::count(uses, "host", "hosts")),
             "chancery-agent join",
         ),
-        "department" => (format!("the first server of {name}"), "chancery join"),
+        "department" => (format!("the cluster of {name}"), "chancery join"),
         _ => (
             format!(
                 "{name} as {} of {}",

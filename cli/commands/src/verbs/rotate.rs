@@ -17,7 +17,7 @@ use serde_json::json;
 use super::lock::disrupted_text;
 use crate::flags;
 
-const DEFAULT_WAIT: Duration = Duration::from_secs(120);
+pub(super) const DEFAULT_WAIT: Duration = Duration::from_secs(120);
 /// With `-force`, the command runs this much longer than `-wait`, for the steps that cannot be skipped.
 const FORCED_TIME: Duration = Duration::from_secs(90);
 
@@ -166,9 +166,24 @@ impl Rotate {
     }
 }
 
+/// For `lock -server`: lists what the thief may have added, if the caller may see that.
+pub(super) async fn show_recent(session: &mut Session<'_, '_>) -> Result<(), CliError> {
+    let mut client = RotationClient::new(session.channel().await?);
+    let selection = api::Selection {
+        compromised: true,
+        ..Default::default()
+    };
+    match session.call(client.preview(request(selection))).await {
+        Ok(plan) => session.err(&recent_text(&plan.recent)),
+        Err(CliError::Refused(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
 /// Watches the rotation that `lock -server` has caused.
 pub(super) async fn watch_after_theft(
     session: &mut Session<'_, '_>,
+    wait: Duration,
     is_forced: bool,
 ) -> Result<(), CliError> {
     let mut client = RotationClient::new(session.channel().await?);
@@ -188,7 +203,7 @@ pub(super) async fn watch_after_theft(
         client,
         begun,
         &[],
-        DEFAULT_WAIT + FORCED_TIME * u32::from(is_forced),
+        wait.saturating_add(FORCED_TIME * u32::from(is_forced)),
     )
     .await?;
     report(session, &progress, &command, is_forced)

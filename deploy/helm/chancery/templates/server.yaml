@@ -23,7 +23,7 @@
 {{- end }}
 {{- $needed := eq (toString ($values.updateStrategy).type) "OnDelete" | ternary 1 2 }}
 {{- if and (dig "status" "readyReplicas" 0 $set) (lt $ready $needed) }}
-{{- fail "this upgrade could stop the last server that can sign. Admit the other servers first; `chancery status` prints the command. To restart the pods yourself, keep server.replicas and set server.updateStrategy.type=OnDelete" }}
+{{- fail "this upgrade could stop the last server that can sign. Wait until the other servers are ready; `chancery status` says what they lack. To restart the pods yourself, keep server.replicas and set server.updateStrategy.type=OnDelete" }}
 {{- end }}
 {{- end }}
 {{- $certificates := dict }}

@@ -95,7 +95,7 @@ kinds! {
         runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     KEY_REVOKED_UPSTREAM: "key_revoked_upstream", Critical,
         meaning: "The parent cluster has revoked a JWT or WIT key that this cluster still trusts. Other clusters refuse its tokens.",
-        remedy: "Remove any stolen server with `chancery cluster remove NODE`, then run `chancery rotate -compromised -kind jwt -kind wit`.",
+        remedy: "If a server was stolen, run `chancery lock -server NODE`. Otherwise run `chancery rotate -compromised -kind jwt -kind wit`.",
         runbook: "runbooks/downstream-clusters.md#if-a-departments-key-is-stolen";
     CHAIN_UNUSABLE: "chain_unusable", Critical,
         meaning: "A constraint of an upstream CA makes agents and most verifiers refuse the SVIDs of the active or the prepared authority.",
@@ -123,7 +123,7 @@ kinds! {
         runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     PARENT_LOCKED_OUT: "parent_locked_out", Warning,
         meaning: "The parent cluster refuses a server of this cluster, or that server does not trust the parent. This cluster keeps signing until its CA certificate expires.",
-        remedy: "Run `chancery invite department NAME` in the parent cluster, then `chancery join` on this server; repeat that for each affected server. If you use an enrolment file or its Secret, replace it with a new one from the parent instead. If you attached the cluster by hand, put the parent's bundle into `upstream.parent.trust_bundle_path` and a new token into `upstream.parent.join_token_file`.",
+        remedy: "A new server waits until another member can vouch for it at the parent. Otherwise run `chancery invite department NAME` in the parent cluster, then `chancery join` on this server; repeat that for each affected server. If you use an enrolment file or its Secret, replace it with a new one from the parent instead. If you attached the cluster by hand, put the parent's bundle into `upstream.parent.trust_bundle_path` and a new token into `upstream.parent.join_token_file`.",
         runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     PARENT_IDENTITY_NOT_STORED: "parent_identity_not_stored", Warning,
         meaning: "A server cannot store its identity at the parent cluster. After a restart it must attest again.",
@@ -131,7 +131,7 @@ kinds! {
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md";
     DOWNSTREAM_DETACHED: "downstream_detached", Warning,
         meaning: "A downstream cluster is not attached: it is down, cut off or locked out.",
-        remedy: "Run `chancery cluster status` in that cluster. If it is gone for good, delete its entries, which `chancery entry show -downstream` lists, and run `chancery cluster retire-child CLUSTER_ID`.",
+        remedy: "Run `chancery cluster status` in that cluster. If it is gone for good, run `chancery cluster retire-child CLUSTER_ID`, or `chancery department retire NAME` for the whole department.",
         runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     DOWNSTREAM_TOO_OLD: "downstream_too_old", Warning,
         meaning: "A downstream cluster is more than one release older than this server. It is still served, but it may not enforce all limits and locks.",

@@ -34,8 +34,8 @@ kinds! {
         remedy: "Run `chancery cluster children` here, and `chancery cluster status` in that cluster.",
         runbook: "reference/departments.md#health-of-departments";
     DEPARTMENT_MEMBER_WAITING: "department_member_waiting", Warning,
-        meaning: "The cluster of a department reports a server that this cluster has not admitted. That server gets no CA certificate.",
-        remedy: "Ask the department whether the server is theirs. If it is, run the command that the cause shows, with the `-parentAddress` of the first enrolment if it had one. The department replaces its enrolment file or Secret with the output.",
+        meaning: "The cluster of a department reports a server for which none of its members has vouched. That server gets no CA certificate.",
+        remedy: "Ask the department whether the server is theirs. If it is, do what the cause says. Give `department enrol` the `-parentAddress` of the first enrolment if it had one; the department replaces its enrolment file or Secret with the output.",
         runbook: "reference/departments.md#admitting-a-new-member";
     ENROLMENT_IGNORED: "enrolment_ignored", Warning,
         meaning: "The enrolment file of a server names another department than the one that its cluster belongs to. The cluster stays in its department.",

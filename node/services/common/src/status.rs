@@ -94,7 +94,7 @@ pub fn refused(refusal: Refusal, subject: &str) -> Status {
             Department::ENROLLED_MAX
         )),
         Refusal::HostNameTaken => Status::failed_precondition(format!(
-            "{subject} is the name of another machine. To replace that one, run `chancery invite host` with -replaces. \
+            "{subject} is the name of another machine, or of this one before it was renamed or reinstalled. To replace that one, run `chancery invite host` with -replaces. \
              To let both have the name, run `chancery host group` first"
         )),
         Refusal::HostNameLocked => Status::failed_precondition(format!(

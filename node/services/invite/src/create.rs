@@ -92,7 +92,7 @@ impl InvitationsService {
             (Invited::Host, Naming::Single) => directory.name_holders(&invitation.name).single().map(|_| {
                 format!("the host {name} exists already, so this invitation works only on that machine; for another one, add -replaces")
             }),
-            (Invited::Department, Naming::Shared) => clusters::of_department(directory, directory.departments().get(name)?).map(|_| {
+            (Invited::Department, Naming::Shared) => clusters::is_bound(directory, directory.departments().get(name)?).then(|| {
                 format!(
                     "{name} has a cluster already, so this invitation works only on its servers. To add a server, run \
                      `chancery invite server` there. To start again with a new cluster, add -replaces"

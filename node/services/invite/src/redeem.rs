@@ -404,7 +404,7 @@ impl InvitationsService {
         if !is_repeat
             && !asked.is_member
             && used.invitation.naming() != Naming::Replacement
-            && clusters::of_department(&directory, department).is_some()
+            && clusters::is_bound(&directory, department)
         {
             return Err(Status::failed_precondition(format!(
                 "department {0} has a cluster already, and this machine would start a second one. To add a server, run \

@@ -65,7 +65,7 @@ async def test_hello_with_cluster_of_init_prints_the_same(shared_cluster, provid
         "node-1:8081,node-2:8081,node-3:8081": f"127.0.0.1:{port}",
     }
     page = re.sub("|".join(map(re.escape, local)), lambda match: str(local[match[0]]), PAGE)
-    server_keys, agent_keys = blocks(page, "toml")
+    (server_keys,) = blocks(page, "toml")
     _, register, hello = blocks(page, "sh")
     monkeypatch.setenv("SPIRE_SERVER_PRIVATE_SOCKET", str(folder / "server/admin.sock"))
     monkeypatch.setenv("CHANCERY_ISSUER_CA_FILE", str(ca_file))
@@ -90,7 +90,6 @@ async def test_hello_with_cluster_of_init_prints_the_same(shared_cluster, provid
     issuance, oidc = server_keys.split("\n\n")
     config.write_text(original.replace("[issuance]", issuance) + oidc)
     agent_config = folder / "host/agent.toml"
-    agent_config.write_text(agent_keys + agent_config.read_text())
     (folder / "hello.py").write_text(*blocks(page, "python"))
     with running("chancery", config):
         (folder / "user.token").write_text(user_token(provider, "alice", "read"))

@@ -203,10 +203,15 @@ impl RetireChild {
 
 fn retired_text(retired: &RetireChildResponse, now_unix_s: i64) -> String {
     let keys = text::count(retired.jwt_key_ids.len(), "JWT key", "JWT keys");
-    let mut text = format!(
-        "{} is retired; {keys} left the trust bundle.\n",
-        retired.spiffe_id
-    );
+    let what = match retired.cluster_id.as_str() {
+        "" => retired.spiffe_id.clone(),
+        id => format!(
+            "The cluster {} of {}",
+            chancery_base::printable(id),
+            retired.spiffe_id
+        ),
+    };
+    let mut text = format!("{what} is retired; {keys} left the trust bundle.\n");
     if retired.ca_until != 0 {
         let (left, date) = (
             text::relative(retired.ca_until, now_unix_s),
@@ -214,8 +219,7 @@ fn retired_text(retired: &RetireChildResponse, now_unix_s: i64) -> String {
         );
         text.push_str(&format!(
             "It can still sign certificates: the last CA certificate that it holds ends {left} ({date}).\n\
-             To end that now, replace the authority that signed it, taint it and revoke it: {}\n\
-             If this cluster has an upstream, do so with the root's, at the topmost cluster.\n",
+             To end that now, run `chancery rotate -compromised -kind x509` at the topmost cluster. It was signed by: {}\n",
             retired.authority_ids.join(", ")
         ));
     }

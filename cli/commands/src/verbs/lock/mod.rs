@@ -47,9 +47,12 @@ pub(crate) struct Lock {
     /// With -server: confirms that this other server is yours, although the thief may have added it; may be repeated
     #[arg(long = "confirmServer", value_name = "NODE")]
     confirmed_servers: Vec<String>,
-    /// With -server: revokes the old keys after two minutes, even if hosts or departments have not replaced their SVIDs
+    /// With -server: revokes the old keys after -wait, even if hosts or departments have not replaced their SVIDs
     #[arg(long)]
     force: bool,
+    /// With -server: how long to wait for the rotation; by default 2m
+    #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
+    wait: Option<std::time::Duration>,
     /// Why, for `lock list` and the audit log; required
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -140,9 +143,9 @@ impl Lock {
             ));
         }
         match servers.is_empty() {
-            true if self.force || !self.confirmed_servers.is_empty() => {
+            true if self.force || self.wait.is_some() || !self.confirmed_servers.is_empty() => {
                 return Err(CliError::Flags(
-                    "-force and -confirmServer need -server NODE",
+                    "-force, -wait and -confirmServer need -server NODE",
                 ));
             }
             false if self.seconds.is_some() => {
@@ -155,15 +158,18 @@ impl Lock {
         let reason = self.reason.filter(|text| !text.trim().is_empty());
         let reason = reason.ok_or(CliError::Flags("say why with -reason TEXT"))?;
         if let Some(name) = servers.pop() {
+            let wait = self.wait.unwrap_or(super::rotate::DEFAULT_WAIT);
             let message = api::LockServerRequest {
                 name,
                 reason,
                 confirmed: self.confirmed_servers,
-                force_after_seconds: self.force.then_some(120),
+                force_after_seconds: self
+                    .force
+                    .then(|| u32::try_from(wait.as_secs()).unwrap_or(u32::MAX)),
                 dry_run: self.dry_run,
             };
             return Session::run(&self.common, host, async |session| {
-                server::run(session, message).await
+                server::run(session, message, wait).await
             });
         }
         let target = target?;

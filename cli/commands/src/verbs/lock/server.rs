@@ -7,13 +7,15 @@ use chancery_api::chancery::lock::v1 as api;
 use chancery_base::printable;
 
 use super::{client, effect, plain};
-use crate::verbs::rotate::watch_after_theft;
+use crate::verbs::rotate::{show_recent, watch_after_theft};
 
 pub(super) async fn run(
     session: &mut Session<'_, '_>,
     mut message: api::LockServerRequest,
+    wait: std::time::Duration,
 ) -> Result<(), CliError> {
     let mut client = client(session).await?;
+    show_recent(session).await?;
     if !message.dry_run && session.stderr_is_terminal() {
         let preview = client.lock_server(request(api::LockServerRequest {
             dry_run: true,
@@ -79,7 +81,7 @@ pub(super) async fn run(
     super::fail_for(&left)?;
     // A second document would not be JSON any more.
     match done.has_rotation && !session.is_json() {
-        true => watch_after_theft(session, message.force_after_seconds.is_some()).await,
+        true => watch_after_theft(session, wait, message.force_after_seconds.is_some()).await,
         false => Ok(()),
     }
 }

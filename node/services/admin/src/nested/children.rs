@@ -78,7 +78,10 @@ pub(crate) fn list(
             authority_id: ca.authority_id.clone(),
             expires_at: ca.expires_at,
         };
-        let reported = directory.departments().health_of(&path, &cluster_id);
+        let reported = directory
+            .departments()
+            .health_of(&path, &cluster_id)
+            .filter(|_| child.is_current());
         api::Child {
             reports: reported
                 .map(|record| health::reports(directory, record, now))

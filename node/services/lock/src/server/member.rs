@@ -40,6 +40,22 @@ impl Incident<'_> {
                 "node {node_id} not found; `chancery cluster members` lists the servers"
             )));
         }
+        let (is_repeat, has_rotation) = {
+            let directory = service.state.local();
+            let rotations = directory.rotations();
+            (
+                rotations.stolen_nodes.contains(&node_id),
+                rotations.owed.is_some() || rotations.after_theft().is_some(),
+            )
+        };
+        if is_repeat {
+            self.response
+                .steps
+                .push(format!("Node {node_id} is shut out already."));
+            if !has_rotation {
+                return Ok(false);
+            }
+        }
         let suspects = suspects(&service.state.local(), node_id, me, service);
         let unconfirmed = self.suspect(suspects);
         if self.may_administer {
@@ -49,8 +65,11 @@ impl Incident<'_> {
                 self.asked.force_after_seconds,
                 is_confirmed,
             );
-            self.remove(node_id, rotation).await?;
-        } else {
+            match is_repeat {
+                true => self.confirm(node_id, rotation).await?,
+                false => self.remove(node_id, rotation).await?,
+            }
+        } else if !is_repeat {
             self.response.failures.push(format!("Node {node_id} is still a member, and its keys are still trusted. {ASK_ADMINISTRATOR}"));
         }
         if let Some(address) = address_of(stolen.as_deref()).await {
@@ -70,12 +89,43 @@ impl Incident<'_> {
         Ok(self.may_administer)
     }
 
+    /// Gives the rotation of an earlier call the members that are confirmed now.
+    async fn confirm(&self, node_id: u64, rotation: BeginRotation) -> Result<(), Status> {
+        let state = &self.service.state;
+        let begun = {
+            let directory = state.local();
+            let rotations = directory.rotations();
+            rotations
+                .after_theft()
+                .filter(|_| rotations.owed.is_none())
+                .map(|open| open.sequence)
+        };
+        let command = match begun {
+            Some(resumes) => Command::BeginRotation(BeginRotation {
+                resumes,
+                ..rotation
+            }),
+            None => Command::RemoveStolenMember(RemoveStolenMember {
+                node_id,
+                rotation,
+                ..Default::default()
+            }),
+        };
+        if !self.call.dry_run {
+            let outcome = state.write(self.call.actor, command).await?;
+            outcome
+                .accepted()
+                .map_err(|refusal| status::refused(refusal, "the rotation"))?;
+        }
+        Ok(())
+    }
+
     async fn remove(&mut self, node_id: u64, rotation: BeginRotation) -> Result<(), Status> {
         let service = self.service;
         let command = RemoveStolenMember {
             node_id,
             secret_sha256: service.cluster_secret_sha256.clone(),
-            knew_pin: shares_an_hsm(&service.state.local()),
+            knew_pin: shares_an_hsm(&service.state.local(), node_id),
             rotation,
         };
         if !self.call.dry_run {
@@ -154,11 +204,21 @@ fn suspects(
         .collect()
 }
 
-fn shares_an_hsm(directory: &Directory) -> bool {
-    let mut active = directory
-        .all_authorities()
-        .filter(|a| a.status() == AuthorityStatus::Active);
-    active.any(|authority| authority.node_id == 0 && authority.backend == "pkcs11")
+/// Whether other members have keys in a token whose PIN this one knows.
+fn shares_an_hsm(directory: &Directory, node_id: u64) -> bool {
+    let in_tokens = || {
+        directory
+            .all_authorities()
+            .filter(|authority| authority.backend == "pkcs11")
+    };
+    let known = BTreeSet::from_iter(
+        in_tokens()
+            .filter(|a| a.node_id == node_id)
+            .flat_map(|a| &a.token_serials),
+    );
+    in_tokens()
+        .filter(|a| a.status() == AuthorityStatus::Active && a.node_id != node_id)
+        .any(|a| a.node_id == 0 || a.token_serials.iter().any(|serial| known.contains(serial)))
 }
 
 async fn address_of(member: Option<&Member>) -> Option<IpAddr> {
@@ -170,14 +230,14 @@ async fn address_of(member: Option<&Member>) -> Option<IpAddr> {
     Some(resolved.ok()?.ok()?.next()?.ip())
 }
 
-/// While this node leads, shuts out the members that the parent cluster reports as stolen. Never returns.
+/// Shuts out the members that the parent cluster reports as stolen. Each node does so, because the parent may refuse
+/// the leader. Never returns.
 pub async fn follow_parent(service: LocksService, verdicts: watch::Receiver<Vec<ServerVerdict>>) {
     loop {
         tokio::time::sleep(FOLLOW_INTERVAL).await;
         let mut verdicts = verdicts.borrow().clone();
         verdicts.retain(|verdict| verdict.cluster_id == service.state.consensus().cluster_id());
         if !verdicts.is_empty()
-            && service.state.consensus().is_leader()
             && let Err(status) = obey(&service, &verdicts).await
         {
             tracing::warn!(

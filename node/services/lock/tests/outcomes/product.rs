@@ -530,6 +530,10 @@ fn as_agent(cluster: &mut Cluster, held: &Credential) -> Vec<Result<Credential, 
                 .map(|()| key),
         );
     }
+    let renewal = RenewAgent {
+        caller_serial: held.number.to_string(),
+        ..renewal
+    };
     results.push(cluster.write(Command::RenewAgent(renewal)).map(|()| new));
     for entry in cluster.directory.served_entries(&held.name) {
         if standing::may_issue_to_agent(&cluster.directory, &held.name, &entry).is_some() {
