@@ -249,6 +249,8 @@ fn every_key_is_in_the_sample_and_the_manual() {
         .iter()
         .map(|key| key.path)
         .filter(|path| !path.contains(".k8s"))
+        // It has no effect.
+        .filter(|path| *path != "watch_revocations")
         // An agent has one node attestor; docs/reference/node-attestation.md shows the others.
         .filter(|path| !path.starts_with("node_attestor.") || path.contains(".x509pop."))
     {

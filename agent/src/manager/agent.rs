@@ -512,7 +512,7 @@ impl Agent {
             return Ok(());
         } else if reason == Reason::AgentBanned {
             tracing::warn!(%error, "Agent is banned: removing SVID and shutting down");
-        } else if self.returns_after(reason).await {
+        } else if self.returns_after(reason).await? {
             return Ok(());
         } else {
             tracing::error!(%error, "Agent needs to re-attest: removing SVID and shutting down");

@@ -9,6 +9,11 @@ const TMPFS: u64 = 0x0102_1994;
 
 /// A digest of `/etc/machine-id`, which systemd asks programs not to reveal. `None` if the machine has no ID that lasts.
 pub fn machine_id() -> Option<String> {
+    // Fault for tests: the ID of another machine.
+    #[cfg(feature = "faults")]
+    if let Ok(id) = std::env::var("CHANCERY_FAULT_MACHINE_ID") {
+        return of_text(&id);
+    }
     let path = Path::new("/etc/machine-id");
     // With a read-only root, systemd mounts a new ID there at each boot.
     let is_transient = u64::try_from(rustix::fs::statfs(path).ok()?.f_type) == Ok(TMPFS);

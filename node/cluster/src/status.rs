@@ -392,7 +392,13 @@ impl Members {
         let now = self.consensus.clock().boottime();
         let directory = self.consensus.registry().read();
         let running = self.consensus.cluster_time(directory.cluster()).running();
-        let removed: Vec<u64> = directory.removed_members().collect();
+        // Nothing depends on what a stolen server does.
+        let stolen = &directory.rotations().stolen_nodes;
+        let removed = Vec::from_iter(
+            directory
+                .removed_members()
+                .filter(|id| !stolen.contains(id)),
+        );
         let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
         left.retain(|id, _| removed.contains(id));
         let found = removed.into_iter().map(|id| {

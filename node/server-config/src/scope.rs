@@ -125,7 +125,7 @@ const TABLE: &[(&str, &str, Scope, Effect)] = &[
     ("tls", "min_version cipher_suites key_exchange_groups", Cluster, Restart),
     ("tls.web", "min_version cipher_suites key_exchange_groups", Cluster, Restart),
     ("upstream", "authority", Cluster, Restart),
-    ("upstream", "enrolment_file department", Node, Restart),
+    ("upstream", "enrolment_file department_prefix", Node, Restart),
     ("upstream.disk", "cert_file_path key_file_path", Node, Restart),
     ("upstream.disk", "bundle_file_path", CaFile, EachUse),
     ("upstream.manual", "bundle_file_path", CaFile, EachUse),

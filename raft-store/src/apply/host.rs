@@ -42,10 +42,39 @@ pub(super) fn take_name(txn: &mut Txn<'_>, claim: &NameClaim, command: &AttestAg
     if let Some(path) = replaced {
         let _ = agent::delete(txn, &AgentPath { path })?;
     }
+    if claim.naming() == Naming::Replacement {
+        spend_replacements(txn, &alias.spiffe_path)?;
+    }
     if alias.parent_path != command.path.as_str() {
         reveal(txn, &alias, &command.path)?;
     }
     Ok(Ok(Outcome::default()))
+}
+
+/// The other invitations and tokens were meant for the same replacement, so they must not evict the new host.
+fn spend_replacements(txn: &mut Txn<'_>, name: &str) -> Result<(), StoreError> {
+    for mut invitation in txn.invitations()? {
+        if invitation.kind() == Invited::Host
+            && invitation.name == name
+            && invitation.naming() == Naming::Replacement
+        {
+            invitation.set_naming(Naming::Single);
+            txn.put_invitation(&invitation);
+        }
+    }
+    for alias in txn.entries_named(name)? {
+        if let Some(sha256) = token_of_parent(&alias.parent_path)
+            && let Some(mut token) = txn.join_token(&sha256)?
+            && let Some(claim) = token
+                .name
+                .as_mut()
+                .filter(|claim| claim.naming() == Naming::Replacement)
+        {
+            claim.set_naming(Naming::Single);
+            txn.put_join_token(&token);
+        }
+    }
+    Ok(())
 }
 
 /// The token is no secret any more, so its alias gets the agent ID that SPIRE would show.

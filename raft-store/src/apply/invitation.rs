@@ -29,7 +29,8 @@ pub(super) fn create(txn: &mut Txn<'_>, command: &CreateInvitation) -> Ruling {
     }
     new.expires_at = txn.now().saturating_add(creator::limit(txn, command.ttl));
     if let Some(creator) = &txn.creator {
-        (new.principal, new.created_on) = (creator.principal.clone(), creator.node_id);
+        new.principal = creator.principal.clone().or(new.principal);
+        new.created_on = creator.node_id;
     } else if let Some(inviter) = &new.principal
         && let Some(sign_in) = txn.sign_in(&inviter.sign_in)?
     {

@@ -106,7 +106,7 @@ pub(super) fn note_member(txn: &mut Txn<'_>, command: &NoteDownstreamMember) -> 
         }
         _ if new.removed => false,
         // Otherwise a node could escape its removal under another ID.
-        Some(known) if !agent.can_reattest && !known.cluster_id.is_empty() => {
+        Some(known) if !agent.can_reattest && known.node_id != 0 => {
             let is_survivor = command.past_cluster_ids.contains(&known.cluster_id)
                 && !(known.refused || known.is_stolen || known.is_unconfirmed || agent.is_banned());
             match is_survivor.then(|| standing(txn, new)).transpose()? {

@@ -61,7 +61,7 @@ pub(super) fn remove_member(txn: &mut Txn<'_>, command: &RemoveStolenMember) -> 
     Ok(Ok(Outcome::default()))
 }
 
-/// A repeat only confirms servers.
+/// A repeat only confirms servers, and updates the rotation that is owed.
 pub(super) fn report_server(txn: &mut Txn<'_>, command: &ReportStolenServer) -> Ruling {
     let Some(stolen) = txn.agent(&command.stolen)?.filter(Agent::is_banned) else {
         return Ok(Err(Refusal::NotFound));
@@ -78,6 +78,12 @@ pub(super) fn report_server(txn: &mut Txn<'_>, command: &ReportStolenServer) -> 
         if let Some(rotation) = &command.rotation {
             let mut all = txn.rotations()?;
             add_missing(&mut owe(&mut all, rotation).agent_paths, &[stolen.path]);
+            txn.put_rotations(&all);
+        }
+    } else if let Some(rotation) = &command.rotation {
+        let mut all = txn.rotations()?;
+        if all.owed.is_some() {
+            owe(&mut all, rotation);
             txn.put_rotations(&all);
         }
     }

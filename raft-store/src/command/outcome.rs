@@ -126,6 +126,8 @@ pub enum Refusal {
     MayNotVouch = 174,
     /// Nobody has confirmed that the PIN which a stolen server knew has changed.
     PinUnchanged = 175,
+    /// Several hosts have the name, one is locked, and nobody has said that they are a group.
+    HostNameUnconfirmed = 176,
 }
 
 /// Result of one item of a batch.

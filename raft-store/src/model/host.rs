@@ -96,6 +96,12 @@ impl NameHolders {
         match naming {
             Naming::Replacement if self.is_group() => Err(Refusal::HostNameIsGroup),
             Naming::Replacement => Ok(()),
+            // The records may be those of one machine that was installed again, so the locked one may be the only real one.
+            Naming::Single
+                if self.is_group() && !self.is_confirmed_group && !self.closures.is_empty() =>
+            {
+                Err(Refusal::HostNameUnconfirmed)
+            }
             _ if self.locks().next().is_some() => Err(Refusal::HostNameLocked),
             Naming::Single | Naming::Group if self.single().is_some_and(Agent::is_banned) => {
                 Err(Refusal::HostNameLocked)

@@ -387,13 +387,11 @@ fn prune_children_keeps_the_last_jwt_key() {
 }
 
 #[test]
-fn retire_child_requires_deleted_entry() {
+fn retire_child_without_an_entry_leaves_no_record() {
     let mut world = world();
     world.ok(publish("/nested", CLUSTER, "k", NOW + HOUR));
     world.ok(publish("/nested", "c-2", "k2", NOW + HOUR));
     world.ok(note(child("/nested", CLUSTER), &["k"]));
-    let refused = world.refused(retire("/nested", CLUSTER));
-    assert_eq!(refused, Refusal::StillDownstream);
     world.delete(&["nested"]);
     let outcome = world.ok(retire("/nested", CLUSTER));
     assert_eq!(outcome.pruned.len(), 1);
@@ -403,6 +401,27 @@ fn retire_child_requires_deleted_entry() {
     // A cluster that never reported itself is known by its keys.
     world.ok(retire("/nested", "c-2"));
     assert!(keys(&world).is_empty());
+}
+
+#[test]
+fn retire_child_with_an_entry_refuses_only_that_cluster() {
+    let mut world = world();
+    world.ok(publish("/nested", CLUSTER, "k", NOW + HOUR));
+    world.ok(publish("/nested", "c-2", "k2", NOW + HOUR));
+    world.ok(note(child("/nested", CLUSTER), &["k"]));
+
+    world.ok(retire("/nested", CLUSTER));
+
+    assert_eq!(keys(&world), ["k2"]);
+    assert_eq!(
+        world.refused(note(child("/nested", CLUSTER), &[])),
+        Refusal::ClusterRetired
+    );
+    assert_eq!(
+        world.refused(publish("/nested", CLUSTER, "k3", NOW + HOUR)),
+        Refusal::Breach
+    );
+    world.ok(publish("/nested", "c-2", "k4", NOW + HOUR));
 }
 
 #[test]

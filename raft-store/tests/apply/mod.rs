@@ -149,6 +149,8 @@ impl World {
     fn rows_but_clock(&self) -> Rows {
         let mut rows = self.rows.clone();
         rows.remove(&Table::Meta.key(meta::CLUSTER));
+        // Those stay until the SVIDs of a deleted entry have expired.
+        rows.retain(|key, _| key[0] != Table::FormerEntries as u8);
         rows
     }
 

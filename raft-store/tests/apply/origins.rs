@@ -1,6 +1,7 @@
 //! The ways by which a locked host or person could join again.
 
 use chancery_raft_store::apply::token_of_agent;
+use chancery_raft_store::command::SetHostGroup;
 use chancery_raft_store::command::{
     CreateInvitation, EnrolDepartment, ImportBan, Principal, RedeemInvitation, Redemption,
 };
@@ -157,6 +158,10 @@ fn with_invited_host() -> World {
         redeem("a"),
         redeem("b"),
         join("a"),
+        Command::SetHostGroup(SetHostGroup {
+            path: NAME.into(),
+            is_group: true,
+        }),
     ] {
         world.ok(command);
     }
@@ -249,9 +254,9 @@ fn redeem_earlier_invitation_of_an_editor_for_a_locked_name_is_refused() {
     world.ok(Command::CreateJoinToken(named_token("a", NAME)));
     world.ok(join("a"));
     let stored = lock_host(world, &path_of("a"));
-    assert_eq!(world.run(redeem("b")).refusal(), Refusal::Breach);
+    assert_eq!(world.refused(redeem("b")), Refusal::TokenUnknown);
     world.ok(lift(stored));
-    world.ok(redeem("b"));
+    assert_eq!(world.refused(redeem("b")), Refusal::TokenUnknown);
 }
 
 #[test]
@@ -266,11 +271,8 @@ fn set_locks_repeated_leaves_the_enrolment_of_the_replacement_open() {
 }
 
 #[test]
-fn ban_agent_closes_only_a_key_and_only_until_the_eviction() {
-    for (kind, stays_open) in [
-        (OriginKind::PublicKey, false),
-        (OriginKind::KubernetesNode, true),
-    ] {
+fn ban_agent_closes_its_origin_until_the_eviction() {
+    for kind in [OriginKind::PublicKey, OriginKind::KubernetesNode] {
         let world = &mut with_departments();
         let path = "/spire/agent/stolen";
         assert!(is_admitted(world, kind, "stolen"));
@@ -284,7 +286,7 @@ fn ban_agent_closes_only_a_key_and_only_until_the_eviction() {
             }),
         ] {
             world.ok(ban);
-            assert_eq!(is_admitted(world, kind, "new"), stays_open);
+            assert!(!is_admitted(world, kind, "new"));
             world.ok(Command::DeleteAgent(agent_path(path)));
             assert_eq!(world.of(Table::ClosedOrigins), 0);
         }
@@ -334,6 +336,10 @@ fn attest_spare_token_of_a_locked_or_banned_server_is_refused() {
 #[test]
 fn editor_host_locked_by_the_platform_is_neither_evicted_nor_replaced() {
     let world = &mut with_invited_host();
+    world.ok(Command::SetHostGroup(SetHostGroup {
+        path: NAME.into(),
+        is_group: false,
+    }));
     let stored = lock_host(world, &path_of("a"));
     let create = |token, name| Command::CreateJoinToken(named_token(token, name));
     for command in [
@@ -422,4 +428,29 @@ proptest! {
         let origin = Origin::new(kind, id);
         prop_assert_eq!(Origin::parse(&origin.to_string()), Some(origin));
     }
+}
+
+#[test]
+fn invite_host_for_a_shared_name_with_a_lock_needs_a_confirmed_group() {
+    use chancery_raft_store::model::Naming;
+
+    // As after an upgrade: these tokens claim no name.
+    let world = &mut with_departments();
+    for token in ["a", "b"] {
+        world.ok(Command::CreateJoinToken(named_token(token, NAME)));
+        world.ok(join(token));
+    }
+    lock_host(world, &path_of("a"));
+    let Command::CreateInvitation(mut create) = invite(1, Invited::Host, NAME) else {
+        unreachable!()
+    };
+    create.invitation.set_naming(Naming::Single);
+    let create = Command::CreateInvitation(create);
+
+    assert_eq!(world.refused(create.clone()), Refusal::HostNameUnconfirmed);
+    world.ok(Command::SetHostGroup(SetHostGroup {
+        path: NAME.into(),
+        is_group: true,
+    }));
+    world.ok(create);
 }

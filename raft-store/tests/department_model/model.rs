@@ -26,6 +26,8 @@ pub(super) struct Model {
     entries: BTreeMap<String, Wish>,
     /// Department, by the path of the future agent.
     tokens: BTreeMap<String, &'static str>,
+    /// Who has created a token, by the same path.
+    creators: BTreeMap<String, String>,
     /// Department and ban, by path.
     agents: BTreeMap<String, (&'static str, bool)>,
     /// Prefix and minter, by name.
@@ -52,25 +54,49 @@ impl Model {
         let allowed = caller
             .filter(|who| !self.is_root(who))
             .map_or(Ok(()), |who| self.allows(who, action));
-        allowed
+        let answer = allowed
             .and_then(|()| self.carry_out(action))
             .err()
-            .unwrap_or(Done)
+            .unwrap_or(Done);
+        match (action, answer) {
+            (Action::Token(alias), Done) => {
+                self.creators
+                    .insert(alias.parent.clone(), caller.unwrap_or_default().to_owned());
+            }
+            (Action::Unbind(_), Done) => self.end_tokens(),
+            _ => {}
+        }
+        answer
+    }
+
+    /// A token ends with its creator's role, but not with a sign-in.
+    fn end_tokens(&mut self) {
+        let mut tokens = std::mem::take(&mut self.tokens);
+        tokens.retain(|path, department| {
+            let who = &self.creators[path];
+            who.is_empty()
+                || self.has(who, "administrator", "")
+                || !department.is_empty() && self.has(who, EDITORS, department)
+        });
+        self.tokens = tokens;
     }
 
     pub(super) fn is_root(&self, who: &str) -> bool {
         self.is(who, "administrator", "")
     }
 
-    /// Whether the caller has one of the roles in this department, or in all.
     fn is(&self, who: &str, roles: &str, department: &str) -> bool {
+        !self.signed_out.contains(who) && self.has(who, roles, department)
+    }
+
+    /// Whether somebody has one of the roles in this department, or in all.
+    fn has(&self, who: &str, roles: &str, department: &str) -> bool {
         let is_own =
             |subject| subject == who || subject == "group:p:all" && who.starts_with("user:");
         let mut grants = self.grants.iter();
-        !self.signed_out.contains(who)
-            && grants.any(|(subject, role, place)| {
-                is_own(*subject) && roles.contains(role) && ["", department].contains(place)
-            })
+        grants.any(|(subject, role, place)| {
+            is_own(*subject) && roles.contains(role) && ["", department].contains(place)
+        })
     }
 
     fn edits(&self, who: &str, path: &str) -> bool {

@@ -290,10 +290,10 @@ async fn downstream_cluster_attach_then_retire_updates_cluster_list() -> anyhow:
     };
     ensure!(has(&keys, "kept"), "{keys:?}");
 
-    // A cluster that still has an entry cannot be retired.
+    // The only cluster of its entry cannot be retired while it runs.
     let retire = ["cluster", "retire-child", DEPARTMENT];
     let early = text(&cluster.cli(first, &retire)?);
-    ensure!(early.contains(&department.entry_id), "{early}");
+    ensure!(early.contains("is running"), "{early}");
     let deleted = cluster.cli(
         third,
         &["entry", "delete", "-entryID", &department.entry_id],

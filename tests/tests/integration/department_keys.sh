@@ -47,13 +47,14 @@ interrupted_rotation() {
 second_enrolment() {
     local stolen other
     department shop
-    at 1 invite department shop | set_up 3 join
+    at 2 invite server | set_up 3 join
     start 3
+    eventually prints '^2 attested' at 1 agent count
     other=$(at 1 host list | grep -o '^department:shop@[^ ]*' | tail -n 1)
     stolen=$(at 1 host list | grep -o '^department:shop@[^ ]*' | head -n 1)
     at 1 invite admin alice | as alice login -invitation
     prints "other servers of .*$other" at 1 lock -host "$stolen" -reason stolen
-    grep -q 'chancery signin list' out
+    fails as alice host list
     prints "get a CA under the new root: $other\." at 1 rotate -compromised -downstream "$S/chancery/departments/shop" -dryRun
     grep -q 'changed downstream clusters.*department shop' out
 }
@@ -65,7 +66,7 @@ other_enrolment() {
     at 2 invite server | set_up 3 join
     at 1 department enrol pay -write - >"$(sed -n 's/^enrolment_file = "\(.*\)"/\1/p' 3/chancery.toml)"
     launch 3
-    eventually prints 'for the department pay, but this cluster belongs to shop' at 3 cluster status -output json
+    eventually prints 'enrolment of department pay, but this cluster stays in department shop' at 3 cluster status -output json
     lacks department:pay at 1 host list
 }
 

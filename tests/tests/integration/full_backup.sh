@@ -135,7 +135,7 @@ newer_root() {
     local name next
     printf '%s\n' 'issuance.agent_ttl = "6s"' >>extra
     first -recoveryKeyFile key
-    prints 'warning: node 1 .* is running' at 1 invite server -replaces 1
+    refuses 'node 1 .* is running.*-force' at 1 invite server -replaces 1
     host 1 web ''
     host 1 db ''
     full 1 .
@@ -144,6 +144,8 @@ newer_root() {
     # Two renewals, so that the agents have stored an SVID of the new root.
     for name in web db; do eventually is_renewed "$name" "$(($(grep -c 'rotated agent SVID' "$name.log" || true) + 2))"; done
     stop db; stop web; stop 1
+    # As agents whose keys are in a key manager.
+    rm {web,db}/chancery-agent.data/agent.lasting-key
     eventually is_past $(($(date +%s) + 7))
 
     rm -r 1

@@ -41,9 +41,9 @@ group() {
     at 1 invite admin rita -role administrator -department shop | as rita login -invitation
     as rita lock -host "$b" -reason test
     as rita agent evict -spiffeID "$b"
-    prints "^host +evicted:shop@${b#*@} " as rita lock list
+    prints "^host +$b " as rita lock list
     eventually prints "id=$S/shop/web" as rita audit search -actor "$b"
-    as rita unlock -host "evicted:shop@${b#*@}"
+    as rita unlock -host "$b"
 }
 
 department() {

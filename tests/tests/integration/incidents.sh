@@ -41,6 +41,7 @@ hosts() {
     grep -q 'node 2 does not answer' out
     prints '^web-1' at 1 host list -lockedOutWithin 1000h
     lacks web-1 at 1 host list -lockedOutWithin 24h
+    at 1 host group web-1
     at 1 invite host web-1 | chancery-agent join -dir twin
     chancery-agent run -config twin/agent.toml -logFile /dev/full & PID[twin]=$!
     eventually prints '^web-1@[0-9a-f]{8} +online.* log_' at 1 host list
@@ -240,8 +241,8 @@ stored_revocations() {
     file="$(dirname web-1/*/agent.json)/revocations.pb"
     echo damaged >"$file"
     run_agent web-1
-    eventually test ! -e "$file"
     at 1 swarm create s -audience db -kind jwt
+    eventually fails grep -q damaged "$file"
     for task in revoked withdrawn; do
         eventually at 1 swarm mint s -task "$task" -kind jwt -audience db -output json
         grep -o 'eyJ[^"]*' last >"$task"
@@ -271,14 +272,15 @@ owners() {
     refuses 'not in your departments' as rita lock -person eddy -reason test
     refuses 'host not found' as rita lock -host web-1 -reason test
     refuses 'never locked' at 1 lock -spiffeID "$S/spire/server" -reason test
-    as rita lock -host shop/till -reason test
+    refuses 'belong to others.*Ask a responder' as rita lock -host shop/till -reason test
+    prints 'shop/till' as rita lock list
     as rita unlock -host shop/till
     as rita lock -spiffeID "$S/shop/db" -reason own
     at 1 lock -spiffeID "$S/shop/db" -reason platform
     refuses 'cluster administrators have locked' as rita unlock -spiffeID "$S/shop/db"
     at 1 lock -spiffeID "$S/web" -reason hidden -for 2s
     lacks hidden as rita lock list
-    eventually lacks hidden at 1 lock list
+    eventually prints '^rekey .*hidden' at 1 lock list
     eventually token_of web-1 "$S/web"
     prints "lock $S/web" at 1 audit search -log admin -spiffeID "$S/web"
 

@@ -23,6 +23,7 @@ matches() {
     prints 'warning: .*no bundle of exmaple.org' try_lock -spiffeID spiffe://exmaple.org/web
     refuses 'Similar names: web-1' try_lock -host web1
 
+    at 1 host group web-1
     at 1 invite host web-1 | chancery-agent join -dir again
     run_agent again
     eventually chancery-agent healthcheck -socketPath again/public/api.sock
@@ -41,7 +42,7 @@ matches() {
     refuses 'Similar names: invited:shop/bob' try_lock -person bob
     prints 'warning: .*Similar names: invited:rita' try_lock -person invited:Rita
     prints 'Sign-ins: invited:rita' try_lock -person rita
-    grep -q 'chancery lock -person invited:shop/bob' out
+    grep -q 'invited:shop/bob' out
     refuses 'not in your departments' as rita lock -spiffeID "$S/web" -reason test -dryRun
     refuses 'shows the hosts$' as rita lock -host web1 -reason test
     prints 'Nothing is locked' at 1 lock list

@@ -21,9 +21,9 @@ join_token_file = "$PWD/$2/token"
 TOML
     run_agent "$2"
 }
+export CHANCERY_FAULT_MACHINE_ID=00000000000000000000000000000001
 # Runs a command on a machine with another ID.
-echo 0123456789abcdef0123456789abcdef >clone-id
-ON_CLONE=(unshare -c --keep-caps -m bash -c 'mount --bind clone-id /etc/machine-id && exec "$@"' -)
+ON_CLONE=(env CHANCERY_FAULT_MACHINE_ID=00000000000000000000000000000002)
 
 replace() {
     first
@@ -35,6 +35,7 @@ replace() {
     refuses '-replaces' chancery-agent join -dir other -invitationFile again
     refuses 'host group' at 1 invite host db -count 2
 
+    at 1 invite host db -replaces >leftover
     at 1 invite host db -replaces | chancery-agent join -dir new
     is_signed_for db
     run_agent new
@@ -42,6 +43,7 @@ replace() {
     hosts 1
     eventually fails is_signed_for db
     refuses '-replaces' chancery-agent join -dir db -invitationFile again
+    refuses '-replaces' chancery-agent join -dir third -invitationFile leftover
     is_well 1
 }
 

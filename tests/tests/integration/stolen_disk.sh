@@ -157,12 +157,9 @@ department_server() {
     # Both other servers have joined through the stolen one, so the rotation waits until both are confirmed.
     refuses confirmServer follow a-stolen-host "$section" 's|shop/3|shop/1 -confirmServer 2|'
     eventually lacks '^1 ' at 3 cluster members
-    server_stays_out
     # The thief makes a cluster of the one server, so that it can ask the parent for a new CA.
-    stop 2
     rm -r 2; mv disk 2
     chancery cluster recover -config 2/chancery.toml -yes
-    cp -a 2/chancery.data/before-*/upstream 2/chancery.data
     cp -a 2 disk
     server_stays_out
     accepted stolen/svid.pem

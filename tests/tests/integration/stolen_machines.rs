@@ -16,3 +16,8 @@ fn lock_server_removes_a_member_and_replaces_the_keys() -> anyhow::Result<()> {
 fn lock_server_of_a_department_asks_about_servers_that_joined_through_it() -> anyhow::Result<()> {
     run("stolen_machines.sh", "department_member")
 }
+
+#[test]
+fn lock_server_of_a_department_does_not_wait_for_the_stolen_server() -> anyhow::Result<()> {
+    run("stolen_machines.sh", "without_force")
+}

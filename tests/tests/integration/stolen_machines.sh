@@ -72,11 +72,30 @@ department_member() {
     at 4 x509 mint -spiffeID "$S/shop/forged" -write stolen
     eventually prints 'node 4.*' at 1 lock -server shop/3 -reason test -dryRun
 
-    refuses 'confirmServer' at 1 lock -server shop/3 -reason test -force -wait 1s
+    refuses 'confirmServer' at 1 lock -server shop/3 -reason test
     eventually lacks '^3 ' at 2 cluster members
     at 1 lock -server shop/3 -reason test -confirmServer 2 -confirmServer 4 -confirmServer 1 -force -wait 1s
     fails trusted stolen
     for n in 2 3 5; do eventually verifies "$n" shop/after; done
+    eventually is_signed_for till
+}
+
+# The stolen server is switched off, and no SVID has been minted.
+without_force() {
+    first
+    at 1 invite department shop | set_up 2 join
+    start 2
+    at 2 invite server -count 2 >servers
+    for n in 3 4; do set_up "$n" join <servers; start "$n"; done
+    eventually has_voters 2
+    host 2 till /shop
+    mkdir stolen
+    cp till/svid.0.pem stolen/svid.pem
+    eventually at 1 lock -server shop/3 -reason test -dryRun
+    refuses 'has never reached' at 1 lock -server shop/9 -reason test
+    kill -STOP "${PID[4]}"
+    at 1 lock -server shop/3 -reason test -confirmServer 1 -confirmServer 2 -wait 5m
+    fails trusted stolen
     eventually is_signed_for till
 }
 

@@ -36,9 +36,10 @@ invitations_of_a_thief() {
     at 1 role bind administrator -spiffeID "$S/web" -all
     at 1 swarm create bots -minter "$S/web" -kind x509
     as_workload web-1 invite admin spare >for-thief
+    as_workload web-1 swarm mint bots -task rogue -kind x509
     at 1 lock -host web-1 -reason stolen >effect
     refuses 'was revoked' as thief login -invitation <for-thief
-    grep 'chancery swarm revoke bots -task' effect
+    grep 'AI agents.*/swarm/bots/rogue' effect
 }
 
 invitation_of_a_group() {
@@ -67,7 +68,7 @@ revoked_enrolment() {
     at 1 invite department shop >for-shop
     id=$(id_of department)
     set_up 2 join <for-shop
-    prints join-token at 1 invite list
+    prints enrolment at 1 invite list
     at 1 invite revoke "$id" 2>warning
     prints 'no unused' at 1 invite list
     grep 'used already' warning

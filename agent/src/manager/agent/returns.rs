@@ -65,22 +65,26 @@ impl Agent {
 
     /// Tries a return for an SVID that the cluster refuses before its expiry. That SVID is outdated after a restart
     /// with a full disk, and its CA may have been revoked after a restore. Returns whether the agent continues.
-    pub(super) async fn returns_after(&self, reason: Reason) -> bool {
+    pub(super) async fn returns_after(&self, reason: Reason) -> Result<bool, AgentError> {
         let has_window = lock(&self.return_window).is_some_and(|seconds| seconds > 0);
         if !(reason == Reason::AgentNotActive || reason == Reason::AgentNotAttested && has_window) {
-            return false;
+            return Ok(false);
         }
         match self.request_and_use(Method::Return).await {
-            Ok(()) => true,
+            Ok(()) => Ok(true),
             Err(error) => {
                 let is_paused = matches!(&error, ClusterError::ReturnRefused(status) if status.code() == Code::FailedPrecondition);
                 let may_succeed =
                     has_window && (is_paused || matches!(error, ClusterError::Call(..)));
                 if may_succeed {
-                    tracing::warn!(%error, "the cluster refuses this agent; retrying");
+                    tracing::info!(%error, "cannot return yet; retrying");
                     AGENT_REFUSED.raise("", &error);
                 }
-                may_succeed
+                // The refusal came over an old connection, and a new one may need a root that the agent has missed.
+                if may_succeed && !is_paused {
+                    self.fetch_missed_roots().await?;
+                }
+                Ok(may_succeed)
             }
         }
     }

@@ -81,7 +81,7 @@ fn entry_list_fits_a_terminal_and_stays_whole_in_a_pipe() {
         parent_id: id(&agent),
         selectors: vec![selector(
             "spiffe_id",
-            &format!("spiffe://example.org{agent}"),
+            &format!("spiffe://example.org{agent}/a"),
         )],
         ..Entry::default()
     }];

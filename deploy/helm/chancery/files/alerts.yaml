@@ -446,7 +446,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The parent cluster has revoked a JWT or WIT key that this cluster still trusts. Other clusters refuse its tokens."
-          description: "Remove any stolen server with `chancery cluster remove NODE`, then run `chancery rotate -compromised -kind jwt -kind wit`."
+          description: "If a server was stolen, run `chancery lock -server NODE`. Otherwise run `chancery rotate -compromised -kind jwt -kind wit`."
           runbook_url: docs/runbooks/downstream-clusters.md#if-a-departments-key-is-stolen
       - alert: ChanceryChainUnusable
         expr: max by (job) (chancery_condition{name="chain_unusable"}) == 1
@@ -502,7 +502,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The parent cluster refuses a server of this cluster, or that server does not trust the parent. This cluster keeps signing until its CA certificate expires."
-          description: "Run `chancery invite department NAME` in the parent cluster, then `chancery join` on this server; repeat that for each affected server. If you use an enrolment file or its Secret, replace it with a new one from the parent instead. If you attached the cluster by hand, put the parent's bundle into `upstream.parent.trust_bundle_path` and a new token into `upstream.parent.join_token_file`."
+          description: "A new server waits until another member can vouch for it at the parent. Otherwise run `chancery invite department NAME` in the parent cluster, then `chancery join` on this server; repeat that for each affected server. If you use an enrolment file or its Secret, replace it with a new one from the parent instead. If you attached the cluster by hand, put the parent's bundle into `upstream.parent.trust_bundle_path` and a new token into `upstream.parent.join_token_file`."
           runbook_url: docs/runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream
       - alert: ChanceryParentIdentityNotStored
         expr: max by (job) (chancery_condition{name="parent_identity_not_stored"}) == 1
@@ -518,7 +518,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A downstream cluster is not attached: it is down, cut off or locked out."
-          description: "Run `chancery cluster status` in that cluster. If it is gone for good, delete its entries, which `chancery entry show -downstream` lists, and run `chancery cluster retire-child CLUSTER_ID`."
+          description: "Run `chancery cluster status` in that cluster. If it is gone for good, run `chancery cluster retire-child CLUSTER_ID`, or `chancery department retire NAME` for the whole department."
           runbook_url: docs/runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream
       - alert: ChanceryDownstreamTooOld
         expr: max by (job) (chancery_condition{name="downstream_too_old"}) == 1
@@ -685,8 +685,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The cluster of a department reports a server that this cluster has not admitted. That server gets no CA certificate."
-          description: "Ask the department whether the server is theirs. If it is, run the command that the cause shows, with the `-parentAddress` of the first enrolment if it had one. The department replaces its enrolment file or Secret with the output."
+          summary: "The cluster of a department reports a server for which none of its members has vouched. That server gets no CA certificate."
+          description: "Ask the department whether the server is theirs. If it is, do what the cause says. Give `department enrol` the `-parentAddress` of the first enrolment if it had one; the department replaces its enrolment file or Secret with the output."
           runbook_url: docs/reference/departments.md#admitting-a-new-member
       - alert: ChanceryEnrolmentIgnored
         expr: max by (job) (chancery_condition{name="enrolment_ignored"}) == 1
@@ -832,6 +832,38 @@ groups:
           summary: "Hosts run a `chancery-agent` that is more than one release older than the server. They still get SVIDs, but some features may not work."
           description: "Upgrade `chancery-agent` on these hosts. `chancery host list -outdated` lists all hosts with an older version."
           runbook_url: docs/reference/releases.md#what-stays-compatible
+      - alert: ChanceryHostsShareName
+        expr: max by (job) (chancery_condition{name="hosts_share_name"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Several hosts have the same name, and so the same identities, but nobody has asked for a group. Releases before 0.6.0 allowed that."
+          description: "If all of them are yours and in use, run `chancery host group NAME`. Otherwise run `chancery host remove` for the others."
+          runbook_url: docs/guides/hosts.md#groups
+      - alert: ChanceryHostKeyCopied
+        expr: max by (job) (chancery_condition{name="host_key_copied"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A machine has presented the lasting key of a host that has renewed its SVID since. So a second machine has a copy of the host's disk, or the disk was set back."
+          description: "Find out which machine that is. If it is not yours, run `chancery lock -host NAME`: either of the two may be the thief's."
+          runbook_url: docs/runbooks/a-stolen-host.md
+      - alert: ChanceryStolenServer
+        expr: max by (job) (chancery_condition{name="stolen_server"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "`lock -server` has shut out a server, but its keys are still trusted, because the rotation has to wait."
+          description: "Do what the cause says. The rotation then begins."
+          runbook_url: docs/runbooks/a-stolen-host.md#a-server
+      - alert: ChanceryDepartmentClusterContested
+        expr: max by (job) (chancery_condition{name="department_cluster_contested"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Two clusters report as the same department. Only one of them gets CA certificates."
+          description: "Run `chancery cluster retire-child ID` for the wrong one. If a thief may have recovered a copy, also run `chancery lock -server` for the stolen server."
+          runbook_url: docs/runbooks/downstream-clusters.md#two-clusters-in-one-department
       - alert: ChanceryHostsVanished
         expr: max by (job) (chancery_condition{name="hosts_vanished"}) == 1
         for: 5m
@@ -1222,8 +1254,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The agent has `watch_revocations`, but receives no revocations from the cluster."
-          description: "Check that the agent reaches a server with a quorum. If it is SPIRE's server, which sends no revocations, unset `watch_revocations`."
+          summary: "The agent receives no revocations of AI agents from the cluster."
+          description: "Check that the agent reaches a server with a quorum."
           runbook_url: docs/reference/agent-integrations.md#revocations
       - alert: ChanceryAgentRevocationsDropped
         expr: chancery_agent_condition{name="revocations_dropped"} == 1

@@ -95,7 +95,7 @@ kinds! {
         runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     KEY_REVOKED_UPSTREAM: "key_revoked_upstream", Critical,
         meaning: "The parent cluster has revoked a JWT or WIT key that this cluster still trusts. Other clusters refuse its tokens.",
-        remedy: "If a server was stolen, run `chancery lock -server NODE`. Otherwise run `chancery rotate -compromised -kind jwt -kind wit`.",
+        remedy: "If a server was stolen, run `chancery lock -server NODE -reason TEXT`. Otherwise run `chancery rotate -compromised -kind jwt -kind wit`.",
         runbook: "runbooks/downstream-clusters.md#if-a-departments-key-is-stolen";
     CHAIN_UNUSABLE: "chain_unusable", Critical,
         meaning: "A constraint of an upstream CA makes agents and most verifiers refuse the SVIDs of the active or the prepared authority.",

@@ -27,11 +27,11 @@ kinds! {
         runbook: "reference/releases.md#what-stays-compatible";
     HOSTS_SHARE_NAME: "hosts_share_name", Warning,
         meaning: "Several hosts have the same name, and so the same identities, but nobody has asked for a group. Releases before 0.6.0 allowed that.",
-        remedy: "If all of them are yours and in use, run `chancery host group NAME`. Otherwise run `chancery host remove` for the others.",
+        remedy: "If all of them are yours and in use, run `chancery host group NAME`. Otherwise run `chancery host remove NAME` for each other one, with its name in `host list`.",
         runbook: "guides/hosts.md#groups";
     HOST_KEY_COPIED: "host_key_copied", Critical,
         meaning: "A machine has presented the lasting key of a host that has renewed its SVID since. So a second machine has a copy of the host's disk, or the disk was set back.",
-        remedy: "Find out which machine that is. If it is not yours, run `chancery lock -host NAME`: either of the two may be the thief's.",
+        remedy: "Find out which machine that is. If it is not yours, run `chancery lock -host NAME -reason TEXT`: either of the two may be the thief's.",
         runbook: "runbooks/a-stolen-host.md";
     STOLEN_SERVER: "stolen_server", Critical,
         meaning: "`lock -server` has shut out a server, but its keys are still trusted, because the rotation has to wait.",

@@ -124,7 +124,7 @@ fn select<'a>(
     let agent = host_names::find(directory, sight, text)?.and_then(|path| directory.agent(&path));
     let agent = agent
         .ok_or_else(|| Status::not_found("host not found; `chancery host list` shows the hosts"))?;
-    if agent.is_server() {
+    if agent.is_server() && !agent.member.as_ref().is_some_and(|member| member.removed) {
         return Err(Status::failed_precondition(
             "that is a server of a downstream cluster; run `chancery cluster remove` there, or `chancery department retire` here",
         ));

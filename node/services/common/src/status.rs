@@ -104,6 +104,10 @@ pub fn refused(refusal: Refusal, subject: &str) -> Status {
         Refusal::HostNameIsGroup => Status::failed_precondition(format!(
             "{subject} is the name of a group; invite the new host without -replaces, and run `chancery host remove` for the old one"
         )),
+        Refusal::HostNameUnconfirmed => Status::failed_precondition(format!(
+            "{subject} is the name of several hosts, and one is locked. If they are a group, run `chancery host group`. \
+             Otherwise remove the former ones with `chancery host remove`, and add -replaces"
+        )),
         Refusal::ClusterRetired => Status::failed_precondition(
             "the parent has retired this cluster; run `chancery set-aside` on its servers",
         ),

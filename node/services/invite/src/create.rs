@@ -89,9 +89,17 @@ impl InvitationsService {
     fn limitation(&self, directory: &Directory, invitation: &Invitation) -> Option<String> {
         let name = invitation.name.trim_start_matches('/');
         match (invitation.kind(), invitation.naming()) {
-            (Invited::Host, Naming::Single) => directory.name_holders(&invitation.name).single().map(|_| {
-                format!("the host {name} exists already, so this invitation works only on that machine; for another one, add -replaces")
-            }),
+            (Invited::Host, naming) => {
+                let holders = directory.name_holders(&invitation.name);
+                match (naming, holders.single()) {
+                    (Naming::Single, Some(_)) => Some(format!("the host {name} exists already, so this invitation works only on that machine; for another one, add -replaces")),
+                    (Naming::Replacement, Some(_)) => Some(format!("the present host {name} loses its identities when the new machine has joined")),
+                    (Naming::Replacement, None) if holders.closures.is_empty() => Some(format!("no host has the name {name}, so this invitation replaces none")),
+                    _ => (holders.is_group() && !holders.is_confirmed_group).then(|| {
+                        format!("several hosts have the name {name}, so this invitation admits any machine; if it is no group, remove the others with `chancery host remove`")
+                    }),
+                }
+            }
             (Invited::Department, Naming::Shared) => clusters::is_bound(directory, directory.departments().get(name)?).then(|| {
                 format!(
                     "{name} has a cluster already, so this invitation works only on its servers. To add a server, run \

@@ -349,7 +349,7 @@ pub(crate) fn recent(directory: &Directory, facts: &Facts) -> Vec<String> {
     );
     let entries = directory
         .entries_after(0)
-        .filter(|entry| entry.admin || entry.downstream);
+        .filter(|entry| (entry.admin || entry.downstream) && !entry.is_automatic());
     let entries = Vec::from_iter(
         entries.filter(|entry| entry.created_at >= since || entry.revision_number > 0),
     );

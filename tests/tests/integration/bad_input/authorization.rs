@@ -370,6 +370,20 @@ async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()
     };
     ensure!(returns.report_member(member).await.is_err());
     is("/chancery.returns.v1.Returns/ReportMember".to_owned());
+    let vouch = chancery_api::chancery::returns::v1::VouchRequest {
+        node_id: 2,
+        hidden_token: chancery_raft_store::apply::hidden_token("own"),
+    };
+    ensure!(returns.vouch(vouch).await.is_err());
+    is("/chancery.returns.v1.Returns/Vouch".to_owned());
+    // It names no agent either.
+    ensure!(
+        returns
+            .register_lasting_key(tonic::Request::new(Default::default()))
+            .await
+            .is_err()
+    );
+    is("/chancery.returns.v1.Returns/RegisterLastingKey".to_owned());
     let mut entries = EntryClient::new(channel.clone());
     let request = GetAuthorizedEntriesRequest::default();
     let got = entries.get_authorized_entries(request).await?.into_inner();

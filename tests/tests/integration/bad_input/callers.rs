@@ -34,7 +34,9 @@ const OWN_SIGN_IN: [&str; 3] = [
 ];
 
 /// Methods that an agent calls for itself.
-const AGENTS: [&str; 13] = [
+const AGENTS: [&str; 15] = [
+    "/chancery.returns.v1.Returns/RegisterLastingKey",
+    "/chancery.returns.v1.Returns/Vouch",
     "/chancery.returns.v1.Returns/GetWindow",
     "/chancery.returns.v1.Returns/ReportMember",
     "/chancery.signing.v1.Signing/BatchSignX509SVID",
@@ -54,7 +56,8 @@ const AGENTS: [&str; 13] = [
 const MINTER: &str = "/chancery.swarm.v1.Minter/";
 
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 30] = [
+const ON_THE_NETWORK: [&str; 31] = [
+    "/chancery.host.v1.Hosts/",
     "/chancery.invite.v1.",
     "/chancery.settings.v1.Settings/",
     "/chancery.access.v1.",

@@ -247,7 +247,7 @@ async fn suspend_isolated_department_withdraws_its_bundle_from_every_workload() 
     let has_resumed =
         || async { Ok(report_of(&root, "shop")?.filter(|report| report["suspended"] == false)) };
     eventually("the report after the suspension", LIMIT, has_resumed).await?;
-    root.refused("department delete shop", "department suspend")?;
+    root.refused("department delete shop", "department retire")?;
     shop.signal(&shop.nodes()[0].id, libc::SIGKILL)?;
     ensure!(
         text(&root.run("department suspend shop")?).contains("has not confirmed the suspension")
@@ -353,7 +353,8 @@ async fn lock_ends_the_open_stream_of_that_id() -> anyhow::Result<()> {
         ensure!(status.message().ends_with("/boss is locked"), "{status}");
     }
     root.ok("unlock -spiffeID @/boss")?;
-    client.watch(WatchRevocationsRequest {}).await?;
+    let earlier = client.watch(WatchRevocationsRequest {}).await.err();
+    ensure!(earlier.is_some_and(|status| status.message().contains("was rekeyed")));
     Ok(())
 }
 

@@ -54,10 +54,12 @@ const COVERED: &[(&str, &str)] = &[
     ),
     ("not_issuing", "node/cluster/src/status.rs node/src/health/service.rs"),
     ("open_files_low", "raft-store/src/log/durable.rs"),
+    ("parent_locked_out", "node/issuance/src/upstream/parent/identity/direct/vouching.rs"),
     ("plugin_fails", "lib/plugin/src/instance.rs lib/plugin/src/output.rs"),
     ("quorum_lost", "node/cluster/src/timers.rs"),
     ("rotation_failing", "hsm/src/pkcs11/objects.rs"),
-    ("state_not_saved", "agent/src/manager/agent/renewal.rs agent/src/earlier_roots.rs"),
+    ("state_not_saved", "agent/src/manager/agent/renewal.rs agent/src/earlier_roots.rs lib/client/src/lasting_key.rs"),
+    ("stolen_server", "node/services/lock/src/server/member.rs"),
     ("voter_missing", "node/cluster/src/formation.rs"),
     (
         "workload_attestor_failing",

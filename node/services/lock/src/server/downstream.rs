@@ -64,6 +64,7 @@ impl Incident<'_> {
                 downstream: vec![path.clone()],
                 ..service.rotation(self.call.actor, self.asked.force_after_seconds, |_| true)
             };
+            let rotation_again = rotation.clone();
             let command = ReportStolenServer {
                 stolen: stolen.path.clone(),
                 unconfirmed: paths(true),
@@ -77,6 +78,9 @@ impl Incident<'_> {
                 outcome
                     .accepted()
                     .map_err(|refusal| status::refused(refusal, "the server"))?;
+            }
+            if is_repeat && isolated.is_none() {
+                self.resume(rotation_again).await?;
             }
             self.step("Told", "Would tell", "its cluster to remove it, to end all invitations and sign-ins, and to replace its keys");
         } else {
@@ -148,7 +152,13 @@ fn find(directory: &Directory, name: &str) -> Result<(Arc<Agent>, String), Statu
     };
     let agent = agent.ok_or_else(|| {
         Status::not_found(
-            "server not found; name a node ID of `chancery cluster members`, or DEPARTMENT/NODE, or a department's server in `chancery host list`",
+            match by_node {
+Some((department, node_id)) => format!(
+"node {node_id} of department {0} has never reached this cluster; check the ID with `chancery cluster members` there. If it is \
+ right, run `chancery lock -server {node_id}` there, and then `chancery rotate -compromised -downstream {1}` here",
+department.name, directory.spiffe_id(&department.server_path())),
+None => "server not found; name a node ID of `chancery cluster members`, or DEPARTMENT/NODE, or a department's server in `chancery host list`".to_owned(),
+},
         )
     })?;
     let entry = directory
@@ -210,7 +220,9 @@ fn suspects(
         None => agent.return_within.is_some(),
     };
     let others = servers.iter().filter(|agent| {
-        agent.path != stolen.path && !agent.is_banned() && !agent.is_removed_node()
+        agent.path != stolen.path
+            && !agent.is_banned()
+            && !agent.member.as_ref().is_some_and(|member| member.removed)
     });
     let suspect = |agent: &&Arc<Agent>| {
         let member = agent.member.as_deref().filter(|member| member.node_id != 0);

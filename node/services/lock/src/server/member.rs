@@ -91,33 +91,18 @@ impl Incident<'_> {
 
     /// Gives the rotation of an earlier call the members that are confirmed now.
     async fn confirm(&self, node_id: u64, rotation: BeginRotation) -> Result<(), Status> {
-        let state = &self.service.state;
-        let begun = {
-            let directory = state.local();
-            let rotations = directory.rotations();
-            rotations
-                .after_theft()
-                .filter(|_| rotations.owed.is_none())
-                .map(|open| open.sequence)
-        };
-        let command = match begun {
-            Some(resumes) => Command::BeginRotation(BeginRotation {
-                resumes,
-                ..rotation
-            }),
-            None => Command::RemoveStolenMember(RemoveStolenMember {
-                node_id,
-                rotation,
-                ..Default::default()
-            }),
-        };
         if !self.call.dry_run {
-            let outcome = state.write(self.call.actor, command).await?;
-            outcome
-                .accepted()
-                .map_err(|refusal| status::refused(refusal, "the rotation"))?;
+            let command = RemoveStolenMember {
+                node_id,
+                rotation: rotation.clone(),
+                ..Default::default()
+            };
+            let state = &self.service.state;
+            state
+                .write(self.call.actor, Command::RemoveStolenMember(command))
+                .await?;
         }
-        Ok(())
+        self.resume(rotation).await
     }
 
     async fn remove(&mut self, node_id: u64, rotation: BeginRotation) -> Result<(), Status> {

@@ -6,6 +6,7 @@
 mod downstream;
 mod member;
 
+use chancery_common_services::status;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -14,9 +15,9 @@ use chancery_api::chancery::lock::v1 as api;
 use chancery_inspect::disruption::list;
 use chancery_inspect::downstream_keys::why_rotation_waits;
 use chancery_inspect::host_names::host_name;
-use chancery_raft_store::Actor;
 use chancery_raft_store::command::{BeginRotation, FEATURE_LEVEL};
 use chancery_raft_store::model::{AuthorityKind, ConfirmedServer, RotationReason};
+use chancery_raft_store::{Actor, Command};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -134,6 +135,30 @@ impl Incident<'_> {
                     format!("These hosts have the server's address {address}, and are not locked: {names}. Lock each that ran on that machine.")
                 }));
             }
+        }
+        Ok(())
+    }
+
+    /// Applies this call's `-force` and confirmations to the rotation that an earlier call has begun.
+    async fn resume(&self, rotation: BeginRotation) -> Result<(), Status> {
+        let state = &self.service.state;
+        let begun = {
+            let directory = state.local();
+            let rotations = directory.rotations();
+            rotations
+                .after_theft()
+                .filter(|_| rotations.owed.is_none())
+                .map(|open| open.sequence)
+        };
+        if let Some(resumes) = begun.filter(|_| !self.call.dry_run) {
+            let command = Command::BeginRotation(BeginRotation {
+                resumes,
+                ..rotation
+            });
+            let outcome = state.write(self.call.actor, command).await?;
+            outcome
+                .accepted()
+                .map_err(|refusal| status::refused(refusal, "the rotation"))?;
         }
         Ok(())
     }

@@ -313,12 +313,13 @@ async fn sign(
             .map(drop)
             .map_err(|refusal| match refusal {
                 Refusal::AgentBanned => banned_error(),
-                Refusal::HostNameTaken | Refusal::HostNameLocked | Refusal::HostNameIsGroup => {
-                    Status::permission_denied(format!(
-                        "failed to attest: {}",
-                        status::refused(refusal, "the name of this token").message()
-                    ))
-                }
+                Refusal::HostNameTaken
+                | Refusal::HostNameLocked
+                | Refusal::HostNameIsGroup
+                | Refusal::HostNameUnconfirmed => Status::permission_denied(format!(
+                    "failed to attest: {}",
+                    status::refused(refusal, "the name of this token").message()
+                )),
                 Refusal::AlreadyExists => already_attested(&params.attestor, attestation.id.path()),
                 refusal => status::refused(refusal, "agent"),
             })

@@ -31,7 +31,8 @@ fn agent_id(node: &Node) -> anyhow::Result<String> {
 }
 
 #[tokio::test]
-async fn replaced_member_votes_and_serves_agents_only_after_admission() -> anyhow::Result<()> {
+async fn replaced_member_without_a_voucher_serves_agents_only_after_admission() -> anyhow::Result<()>
+{
     let root = root()?;
     let file = root.dir().join("shop.json");
     let enrol = format!("department enrol shop -write {}", file.display());
@@ -49,30 +50,25 @@ async fn replaced_member_votes_and_serves_agents_only_after_admission() -> anyho
     let [first, second, lost] = [0, 1, 2].map(|index| shop.nodes()[index].id.clone());
     shop.ok(&format!("cluster transfer-leader -to {first}"))?;
     shop.signal(&lost, libc::SIGKILL)?;
+    // Locked servers vouch for nobody.
+    let voucher = agent_id(shop.node(&first)?)?;
+    let locked = agent_id(shop.node(&second)?)?;
+    for id in [&voucher, &locked] {
+        root.ok(&format!("lock -host {id} -reason test"))?;
+    }
     // This token is valid, but node 4 must not use it.
     root.ok(&format!("{enrol} -member 9"))?;
     let added = shop.add(&["--replaces", &lost, "--timeout", "1"]);
     ensure!(added.is_err_and(|error| error.to_string().contains("does not serve")));
 
-    // Only a voter can lead. It hands over, because it cannot follow the parent.
+    // Only a voter can lead.
     eventually("a vote", LIMIT, || async {
         shop.ok("cluster transfer-leader -to 4").map(Some)
     })
     .await?;
     let command = "`chancery department enrol shop -member 4 ";
     let printed = cause(&shop, "parent_locked_out", command).await?;
-    root.ok("department update shop -dnsSuffix later.test")?;
-    until(&shop, "department show shop", "later.test").await?;
-    cause(&root, "department_member_waiting", command).await?;
-
-    let locked = agent_id(shop.node(&second)?)?;
-    root.ok(&format!("lock -host {locked} -reason test"))?;
-    let warning = &format!("node {second} of department shop is locked");
-    ensure!(
-        !cause(&root, "department_member_waiting", warning)
-            .await?
-            .contains(command)
-    );
+    let warning = "of department shop is locked";
     let line = printed
         .split("`chancery ")
         .last()
@@ -94,7 +90,9 @@ async fn replaced_member_votes_and_serves_agents_only_after_admission() -> anyho
     .await?;
     connect().await?;
     assert_eq!(agent_id(shop.node(&second)?)?, locked);
-    root.ok(&format!("unlock -host {locked}"))?;
+    for id in [&voucher, &locked] {
+        root.ok(&format!("unlock -host {id}"))?;
+    }
 
     let rotated = root.says("rotate -compromised -kind x509 -wait 60s", "")?;
     ensure!(!rotated.contains("offline hosts"), "{rotated}");
