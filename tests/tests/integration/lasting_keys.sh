@@ -68,10 +68,10 @@ old_copies() {
 
     back_up
     for _ in 1 2; do half_an_hour db; done
-    before=$(renewals db)
+    count=$(renewals db)
     restore
     at 1 agent allow-returns
-    eventually has_renewed db "$before"
+    eventually has_renewed db "$count"
     run_agent late
     is_refused late
     eventually prints host_key_copied at 1 cluster status

@@ -69,8 +69,8 @@ locked_name() {
 groups() {
     first
     entry pool web
-    at 1 invite host pool -count 2 >pool
-    for dir in a b; do chancery-agent join -dir "$dir" <pool >"$dir.joined"; run_agent "$dir"; done
+    at 1 invite host pool -count 2 >line
+    for dir in a b; do chancery-agent join -dir "$dir" <line >"$dir.joined"; run_agent "$dir"; done
     for dir in a b; do eventually is_signed_for "$dir"; done
     at 1 lock -host "$(grep -oE 'pool@[0-9a-f]{8}' a.joined)" -reason test
     at 1 invite host pool | chancery-agent join -dir c

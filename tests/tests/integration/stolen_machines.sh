@@ -52,9 +52,9 @@ member() {
     refuses invitation set_up 5 join -invitationFile planted
     eventually is_signed_for web-1
     verifies 2 after
-    at 1 invite host later >later
+    at 1 invite host later >line
     prints 'shut out already' at 1 lock -server 3 -reason test
-    chancery-agent join -dir later-host -invitationFile later
+    chancery-agent join -dir later-host -invitationFile line
 }
 
 department_member() {
