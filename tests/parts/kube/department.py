@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from cluster import CHART, DIR, documented, failure, get, kubectl, run, until
+from cluster import CHART, DIR, documented, failure, kubectl, run, until
 from release import Release, examples, release
 from shapes import MAIN_GUIDE, NODE, Shape, mutual_tls, outside_host
 from upgrades import is_ready

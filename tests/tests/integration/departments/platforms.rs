@@ -309,7 +309,7 @@ async fn post_obeys_departments_locks_and_rekeys() -> anyhow::Result<()> {
     let issuer = Issuer::start()?;
     let jobs = issuer.config(&["pay", "shop"]);
     let scene = Scene::start(1, issuer, &jobs)?;
-    let (cluster, token) = (&scene.cluster, scene.token(json!({}))?);
+    let (cluster, mut token) = (&scene.cluster, scene.token(json!({}))?);
     let parent = "/spire/platform/github";
     cluster.ok(&format!("department create pay -allowParent {parent} -requireSelector {parent}=token:repository_id:7"))?;
     cluster.ok("department create shop")?;
@@ -362,7 +362,12 @@ async fn post_obeys_departments_locks_and_rekeys() -> anyhow::Result<()> {
         );
         cluster.says(explain, obstacle)?;
         cluster.ok(&resume)?;
-        scene.issued(1, &token, &[JWT])?;
+        // A platform's token from before the lock of an ID stays refused.
+        token = eventually("an SVID", LIMIT, || async {
+            let token = scene.token(json!({}))?;
+            scene.issued(1, &token, &[JWT]).map(|_| Some(token))
+        })
+        .await?;
     }
 
     cluster.ok(&format!("rekey {id} -reason test"))?;

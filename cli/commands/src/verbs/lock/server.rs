@@ -1,10 +1,16 @@
 //! `lock -server`.
 
+use std::time::Duration;
+
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::session::{Session, request};
 use chancery_admin_client::{input, shell_word};
+use chancery_api::chancery::cluster::v1::ListChildrenRequest;
+use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::lock::v1 as api;
 use chancery_base::printable;
+use chancery_conditions::catalogue::authorities::{AUTHORITY_COMPROMISED, KEY_REVOKED_UPSTREAM};
+use chancery_conditions::catalogue::server::STOLEN_SERVER;
 
 use super::{client, effect, plain};
 use crate::verbs::rotate::{show_recent, watch_after_theft};
@@ -12,7 +18,7 @@ use crate::verbs::rotate::{show_recent, watch_after_theft};
 pub(super) async fn run(
     session: &mut Session<'_, '_>,
     mut message: api::LockServerRequest,
-    wait: std::time::Duration,
+    wait: Duration,
 ) -> Result<(), CliError> {
     let mut client = client(session).await?;
     show_recent(session).await?;
@@ -80,10 +86,45 @@ pub(super) async fn run(
     }
     super::fail_for(&left)?;
     // A second document would not be JSON any more.
-    match done.has_rotation && !session.is_json() {
-        true => watch_after_theft(session, wait, message.force_after_seconds.is_some()).await,
-        false => Ok(()),
+    if done.has_rotation && !session.is_json() {
+        watch_after_theft(session, wait, message.force_after_seconds.is_some()).await?;
     }
+    match message.name.trim().parse::<u64>() {
+        Ok(_) => Ok(()),
+        Err(_) => wait_for_department(session, &message.name, wait).await,
+    }
+}
+
+/// The department's hosts trust its keys until its own rotation has revoked them, which may take longer.
+async fn wait_for_department(
+    session: &mut Session<'_, '_>,
+    server: &str,
+    wait: Duration,
+) -> Result<(), CliError> {
+    let mut client = ClusterClient::new(session.channel().await?);
+    let unfinished = [
+        AUTHORITY_COMPROMISED.name,
+        KEY_REVOKED_UPSTREAM.name,
+        STOLEN_SERVER.name,
+    ];
+    for _ in 0..=wait.as_secs() {
+        let listed = session
+            .call(client.list_children(request(ListChildrenRequest {})))
+            .await?;
+        let own_reports = listed
+            .children
+            .iter()
+            .filter_map(|child| child.reports.first());
+        let mut conditions = own_reports
+            .filter(|report| server.contains(&report.department))
+            .flat_map(|report| &report.conditions);
+        if !conditions.any(|condition| unfinished.contains(&condition.name.as_str())) {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    super::fail_for(&["The server's own cluster still trusts the stolen keys, and so do its hosts. Its rotation continues by itself, and \
+        `chancery status` there shows what it waits for. To end it now, run `chancery rotate -compromised -force` there".to_owned()])
 }
 
 fn describe(suspect: &api::Suspect) -> String {
