@@ -54,6 +54,7 @@ pub(crate) fn commands() -> Vec<Command> {
             unconfirmed: vec!["/u".into()],
             confirmed: vec!["/c".into()],
             rotation: Some(rotation()),
+            force_after: Some(120),
         }),
     ]
 }
@@ -76,6 +77,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         vouched_by: "/v".into(),
         is_stolen: true,
         is_unconfirmed: true,
+        force_after: Some(120),
         ..Default::default()
     }));
     let token = JoinToken {

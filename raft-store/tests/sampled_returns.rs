@@ -17,6 +17,7 @@ fn member() -> DownstreamMember {
         removed: true,
         is_stolen: false,
         is_unconfirmed: false,
+        force_after: None,
         vouched_by: String::new(),
     }
 }

@@ -94,6 +94,7 @@ pub(crate) fn verdicts(directory: &Directory, path: &str) -> Vec<ServerVerdict> 
         cluster_id: member.cluster_id.clone(),
         node_id: member.node_id,
         is_stolen: member.is_stolen,
+        force_after_seconds: member.force_after,
         is_confirmed: !(agent.is_banned() || member.is_stolen || member.is_unconfirmed),
     });
     verdicts.collect()

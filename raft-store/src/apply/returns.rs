@@ -124,6 +124,7 @@ pub(super) fn note_member(txn: &mut Txn<'_>, command: &NoteDownstreamMember) -> 
             vouched_by: known.vouched_by,
             is_stolen: known.is_stolen,
             is_unconfirmed: known.is_unconfirmed,
+            force_after: known.force_after,
             ..new.clone()
         }));
         txn.put_agent(&agent);

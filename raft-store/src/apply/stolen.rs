@@ -87,6 +87,9 @@ pub(super) fn report_server(txn: &mut Txn<'_>, command: &ReportStolenServer) -> 
             txn.put_rotations(&all);
         }
     }
+    change(txn, &command.stolen, |member| {
+        member.force_after = command.force_after.or(member.force_after);
+    })?;
     for path in &command.confirmed {
         change(txn, path, |member| member.is_unconfirmed = false)?;
     }

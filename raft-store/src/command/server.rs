@@ -64,4 +64,7 @@ pub struct ReportStolenServer {
     /// The rotation that follows; missing for an isolated department.
     #[prost(message, optional, tag = "4")]
     pub rotation: Option<BeginRotation>,
+    /// See [`crate::model::DownstreamMember::force_after`].
+    #[prost(uint32, optional, tag = "5")]
+    pub force_after: Option<u32>,
 }

@@ -32,6 +32,9 @@ pub struct DownstreamMember {
     /// It may be a thief's, and gets no SVID of its downstream entry until a person confirms it.
     #[prost(bool, tag = "8")]
     pub is_unconfirmed: bool,
+    /// If it is stolen: the seconds after which its cluster is to revoke the old keys, whoever still holds SVIDs of them.
+    #[prost(uint32, optional, tag = "9")]
+    pub force_after: Option<u32>,
 }
 
 impl DownstreamMember {

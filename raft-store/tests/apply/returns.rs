@@ -87,6 +87,7 @@ fn return_agent_of_removed_node_or_cluster_is_refused() {
             refused: false,
             is_stolen: false,
             is_unconfirmed: false,
+            force_after: None,
             vouched_by: String::new(),
         };
         Command::NoteDownstreamMember(NoteDownstreamMember {

@@ -165,7 +165,7 @@ department_server() {
     accepted stolen/svid.pem
     validate web-1 "$(<stolen/token)"
 
-    follow a-stolen-host "$section" 's|shop/3|shop/1 -confirmServer 2 -confirmServer 3 -force -wait 1s|' >out 2>&1 || grep 'own cluster still trusts' out
+    follow a-stolen-host "$section" 's|shop/3|shop/1 -confirmServer 2 -confirmServer 3 -force -wait 1s|'
     is_untrusted stolen/svid.pem
     eventually refuses 'key' validate web-1 "$(<stolen/token)"
     server_stays_out

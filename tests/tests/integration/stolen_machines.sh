@@ -76,10 +76,8 @@ department_member() {
 
     refuses 'confirmServer' at 1 lock -server shop/3 -reason test
     eventually lacks '^3 ' at 2 cluster members
-    refuses 'own cluster still trusts' at 1 lock -server shop/3 -reason test -confirmServer 2 -confirmServer 4 -confirmServer 1 -force -wait 1s
+    at 1 lock -server shop/3 -reason test -confirmServer 2 -confirmServer 4 -confirmServer 1 -force -wait 1s
     fails trusted stolen
-    eventually at 2 rotate -compromised -force -wait 1s -confirmServer 2 -confirmServer 4
-    at 1 lock -server shop/3 -reason test
     fails validate till "$token"
     for n in 2 3 5; do eventually verifies "$n" shop/after; done
     eventually is_signed_for till

@@ -19,7 +19,7 @@ use crate::flags;
 
 pub(super) const DEFAULT_WAIT: Duration = Duration::from_secs(120);
 /// With `-force`, the command runs this much longer than `-wait`, for the steps that cannot be skipped.
-const FORCED_TIME: Duration = Duration::from_secs(90);
+pub(super) const FORCED_TIME: Duration = Duration::from_secs(90);
 
 /// `rotate`.
 #[derive(Debug, Args)]

@@ -446,7 +446,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The parent cluster has revoked a JWT or WIT key that this cluster still trusts. Other clusters refuse its tokens."
-          description: "If a server was stolen, run `chancery lock -server NODE`. Otherwise run `chancery rotate -compromised -kind jwt -kind wit`."
+          description: "If a server was stolen, run `chancery lock -server NODE -reason TEXT`. Otherwise run `chancery rotate -compromised -kind jwt -kind wit`."
           runbook_url: docs/runbooks/downstream-clusters.md#if-a-departments-key-is-stolen
       - alert: ChanceryChainUnusable
         expr: max by (job) (chancery_condition{name="chain_unusable"}) == 1

@@ -141,10 +141,11 @@ async fn node_attestor_plugins_attest_each_name_once_in_the_cluster() -> anyhow:
     // An ID of another trust domain. Join tokens still work.
     server.set_fault("invalid")?;
     let host = start("two", second)?;
+    let is_logged = || Ok(cluster.logs().contains("is in another trust domain"));
+    until("the refusal", is_logged).await?;
     until("a restart", || Ok(restarts(second)? >= 1.0)).await?;
     Host::start(&cluster).await?.serves().await?;
     server.set_fault("")?;
     host.serves().await?;
-    ensure!(cluster.logs().contains("is in another trust domain"));
     Ok(())
 }

@@ -5,15 +5,15 @@ use std::time::Duration;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::session::{Session, request};
 use chancery_admin_client::{input, shell_word};
-use chancery_api::chancery::cluster::v1::ListChildrenRequest;
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
+use chancery_api::chancery::cluster::v1::{ClusterReport, ListChildrenRequest};
 use chancery_api::chancery::lock::v1 as api;
 use chancery_base::printable;
 use chancery_conditions::catalogue::authorities::{AUTHORITY_COMPROMISED, KEY_REVOKED_UPSTREAM};
 use chancery_conditions::catalogue::server::STOLEN_SERVER;
 
 use super::{client, effect, plain};
-use crate::verbs::rotate::{show_recent, watch_after_theft};
+use crate::verbs::rotate::{FORCED_TIME, show_recent, watch_after_theft};
 
 pub(super) async fn run(
     session: &mut Session<'_, '_>,
@@ -91,7 +91,11 @@ pub(super) async fn run(
     }
     match message.name.trim().parse::<u64>() {
         Ok(_) => Ok(()),
-        Err(_) => wait_for_department(session, &message.name, wait).await,
+        Err(_) => {
+            let is_forced = message.force_after_seconds.is_some();
+            let wait = wait.saturating_add(FORCED_TIME * u32::from(is_forced));
+            wait_for_department(session, message.name.trim(), wait).await
+        }
     }
 }
 
@@ -111,20 +115,32 @@ async fn wait_for_department(
         let listed = session
             .call(client.list_children(request(ListChildrenRequest {})))
             .await?;
-        let own_reports = listed
+        let mut own_reports = listed
             .children
             .iter()
             .filter_map(|child| child.reports.first());
-        let mut conditions = own_reports
-            .filter(|report| server.contains(&report.department))
-            .flat_map(|report| &report.conditions);
-        if !conditions.any(|condition| unfinished.contains(&condition.name.as_str())) {
+        let trusts = |report: &ClusterReport| {
+            let is_stolen = |id: &str| server == format!("{}/{id}", report.department);
+            report.members.iter().any(|member| is_stolen(&member.id))
+                || report
+                    .conditions
+                    .iter()
+                    .any(|one| unfinished.contains(&one.name.as_str()))
+        };
+        let is_own = |report: &ClusterReport| {
+            let name = server
+                .trim_start_matches("department:")
+                .split(['/', '@'])
+                .next();
+            name == Some(report.department.as_str())
+        };
+        if !own_reports.any(|report| is_own(report) && trusts(report)) {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     super::fail_for(&["The server's own cluster still trusts the stolen keys, and so do its hosts. Its rotation continues by itself, and \
-        `chancery status` there shows what it waits for. To end it now, run `chancery rotate -compromised -force` there".to_owned()])
+        `chancery status` there shows what it waits for. To end it now, repeat this command with -force".to_owned()])
 }
 
 fn describe(suspect: &api::Suspect) -> String {

@@ -69,6 +69,7 @@ impl Incident<'_> {
                 stolen: stolen.path.clone(),
                 unconfirmed: paths(true),
                 confirmed: paths(false),
+                force_after: self.asked.force_after_seconds,
                 rotation: isolated.is_none().then_some(rotation),
             };
             if !self.call.dry_run {

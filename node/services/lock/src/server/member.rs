@@ -270,8 +270,8 @@ async fn obey(service: &LocksService, verdicts: &[ServerVerdict]) -> Result<(), 
             incident.lock_host_at(address).await?;
         }
     }
-    // The parent's administrator may confirm further servers later.
-    let resumes = {
+    // The parent's administrator may confirm further servers later, or force the rotation.
+    let resumption = {
         let directory = service.state.local();
         let open = directory
             .rotations()
@@ -280,18 +280,22 @@ async fn obey(service: &LocksService, verdicts: &[ServerVerdict]) -> Result<(), 
         let has_news = directory
             .unconfirmed_members()
             .any(|member| confirmed.contains(&member.node_id));
-        open.filter(|_| has_news).map(|open| open.sequence)
+        let last_stolen = directory.rotations().stolen_nodes.last();
+        let force_after = verdicts
+            .iter()
+            .find(|one| Some(&one.node_id) == last_stolen)
+            .and_then(|one| one.force_after_seconds);
+        open.filter(|open| has_news || force_after.is_some() && open.holders_waived_ms.is_none())
+            .map(|open| BeginRotation {
+                resumes: open.sequence,
+                force_after,
+                ..rotation
+            })
     };
-    if let Some(resumes) = resumes {
+    if let Some(resumption) = resumption {
         service
             .state
-            .write(
-                &actor,
-                Command::BeginRotation(BeginRotation {
-                    resumes,
-                    ..rotation
-                }),
-            )
+            .write(&actor, Command::BeginRotation(resumption))
             .await?;
     }
     Ok(())
