@@ -28,7 +28,8 @@ const CALLERS: [(&str, &str); 4] = [
 ];
 
 /// Services of the peer port outside the package `chancery.peer.v1`.
-const PEER_SERVICES: [&str; 9] = [
+const PEER_SERVICES: [&str; 10] = [
+    "AuditCopies",
     "AuditPeer",
     "KeyCopies",
     "SettingsPeer",

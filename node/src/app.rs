@@ -15,6 +15,7 @@ mod data_dir;
 mod departments;
 #[cfg(feature = "faults")]
 mod faults;
+mod former_cluster;
 mod founding;
 #[cfg(target_env = "gnu")]
 mod heap;
@@ -64,7 +65,9 @@ use tokio_util::sync::CancellationToken;
 use self::admin_port::AdminPort;
 use self::api::{Api, log_admin_api, serve_status};
 use self::attestors::read_attestor_files;
-use self::background::{spawn_authority_tasks, spawn_maintenance_tasks, spawn_rotations};
+use self::background::{
+    spawn_authority_tasks, spawn_backups, spawn_maintenance_tasks, spawn_rotations,
+};
 use self::ca_keys::KeyBackend;
 use self::catching_up::{must_start_again, note_reason, start_again};
 pub(crate) use self::checks::{check_all, check_start};
@@ -75,6 +78,7 @@ use self::departments::{spawn_department_tasks, verifier};
 use self::founding::{announce_start, found_cluster};
 use self::host::Host;
 use self::issuance::Issuance;
+pub(crate) use self::kubernetes::SEALED_KEYS;
 use self::kubernetes::spawn_kubernetes_tasks;
 use self::log_file::log_file;
 use self::node::{Node, check_high_water, load_or_create_record};
@@ -253,7 +257,8 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     let storage = OpenStorage::open(&config, &host, &mut node)?;
     storage.check_address(&node).await?;
     let cluster = Cluster::start(&config, &host, &node, storage).await?;
-    let issuance = Issuance::new(&config, &node, &cluster, &keys, &plugins)?;
+    let audit = process.audit.clone();
+    let issuance = Issuance::new(&config, &node, &cluster, &keys, &plugins, audit)?;
     let parts = Parts::new(
         config, process, host, node, keys, cluster, issuance, &plugins,
     );
@@ -272,6 +277,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     let driver = spawn_authority_tasks(&parts, upstream.as_ref(), &mut tasks);
     let rotation = spawn_rotations(&parts, upstream.clone(), parent.clone(), &mut tasks);
     spawn_maintenance_tasks(&parts, &mut tasks);
+    spawn_backups(&parts, &mut tasks)?;
     let (verdicts, parents_verdicts) = tokio::sync::watch::channel(Vec::new());
     spawn_department_tasks(&parts, parent.clone(), verdicts, &mut tasks);
     spawn_kubernetes_tasks(&parts, &mut tasks);
@@ -351,6 +357,7 @@ async fn stop(parts: &Parts, running: &mut Running) {
             cluster.finder.report_stop(has_deleted_keys).await;
         }
         parts.changes.written().await;
+        parts.audit_reader.wait_for_copy().await;
         // Peer port: last, because those calls needed it. Consensus ends with its runtime, and so at
         // once with all tasks that use it; openraft logs an error for each later call.
         running.stop_peers.cancel();

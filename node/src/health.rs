@@ -160,9 +160,7 @@ impl Health {
         if let Some(why) = self.issuer.not_ready_reason() {
             note(subsystem::CA, "sign_x509_svid_err", why);
         }
-        if let Some(why) = self.audit.obstacle() {
-            note(subsystem::SERVER, "audit_err", why);
-        }
+
         if !self.tls.has_identity() {
             note(
                 subsystem::SERVER,
@@ -292,6 +290,7 @@ impl SelfStatus for Health {
             refresh_hint: self.refresh_hint,
             key_cache_seconds: self.key_cache_seconds,
             rotation_waits: chancery_base::lock(&self.rotation_waits).clone(),
+            refuses_workloads: self.audit.obstacle().is_some(),
             owes_ledger: self.ledger.has_unrecorded(),
             // The peer port adds what it knows.
             ..wire::NodeStatusResponse::default()

@@ -11,7 +11,7 @@
 //! secret, because the agent's SPIFFE ID ends with it.
 //!
 //! SVIDs and certificates that were signed since the state was saved stay valid (`unrecorded`). Later
-//! locks, bans, suspensions and revocations apply if the caller supplies them (`withdrawals`).
+//! changes that took access away apply if the caller supplies them (`withdrawals`).
 
 mod numbers;
 mod unrecorded;
@@ -31,8 +31,8 @@ use crate::apply::{Withdrawal, WithdrawalResult, fold_digest};
 use crate::log::key;
 use crate::machine::transfer::{Filler, build, cleared, current_column, for_each_row};
 use crate::model::{
-    Authority, AuthorityStatus, Cluster, Entry, EpochEnd, KeyIntent, Member, PastEpoch,
-    RemovedServer, Rotations, TokenLogin,
+    Authority, AuthorityScope, AuthorityStatus, Cluster, Entry, EpochEnd, Goal, KeyIntent, Member,
+    PastEpoch, RemovedServer, Rotations, TokenLogin,
 };
 use crate::snapshot::{self, Snapshots};
 use crate::store::{Batch, Column, Durability, Row, Store, StoreError};
@@ -70,12 +70,26 @@ pub struct EpochParameters {
     pub founding_peers: Vec<String>,
     /// As configured.
     pub lifetimes: Lifetimes,
-    /// The token with the shared keys is lost too, so the new member needs new authorities.
-    pub lacks_shared_keys: bool,
+    /// Which keys of authorities the new member has.
+    pub keys: KeptKeys,
     /// The new member runs on the disk of the former member with its peer address, so that disk is not lost.
     pub keeps_own_disk: bool,
     /// What the past epoch withdrew after this state, with the lifts, in order.
     pub withdrawals: Vec<Withdrawal>,
+}
+
+/// The keys of authorities that are left for a new epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum KeptKeys {
+    /// Those that signed last, as far as the caller can tell.
+    #[default]
+    Current,
+    /// Only that of the X.509 authority with this ID, which does not sign but is trusted. It signs again.
+    Other(String),
+    /// None, so the new member creates new authorities.
+    None,
+    /// The same, and it keeps them in files, whatever the former cluster did.
+    NoneForDrill,
 }
 
 impl EpochParameters {
@@ -310,12 +324,10 @@ impl<'a> Conversion<'a> {
                 let authority: Authority = decode(table, &value)?;
                 self.unrecorded()?.authority(&authority);
                 self.has_copied_keys |= authority.is_copied();
-                if authority.node_id == 0 && !self.beginning.lacks_shared_keys {
-                    return Ok(Some(value));
-                }
                 let cluster = self.cluster.as_ref();
                 let is_after_jump = cluster.is_some_and(|c| self.beginning.undoes_jump_of(c));
-                retired(authority, is_after_jump)
+                let next = continued(authority.clone(), &self.beginning.keys, is_after_jump);
+                (next != authority).then(|| next.encode_to_vec())
             }
             // The nodes with open logins are gone. Refusals stay: the token may still refuse the
             // PIN.
@@ -400,6 +412,11 @@ impl<'a> Conversion<'a> {
         let kept_from = cluster.past_epochs.len().saturating_sub(PastEpoch::KEPT);
         cluster.past_epochs.drain(..kept_from);
         cluster.last_node_id = node_id;
+        if beginning.keys == KeptKeys::NoneForDrill {
+            cluster.set_authority_scope(AuthorityScope::Copied);
+            self.rotations = Rotations::default();
+            self.lost.clear();
+        }
         let holders = self.unrecorded()?.holders(node_id);
         cluster.holder_rows += holders.len() as u64;
         for node_id in self.lost.iter().filter(|_| self.has_copied_keys) {
@@ -488,17 +505,29 @@ fn closed(intent: KeyIntent) -> Option<Vec<u8>> {
     })
 }
 
-/// Retires the authority of a former member or a lost token. An active authority becomes old and stays trusted; one
-/// that never signed leaves the bundle. In a state from a wrong date, an old one may be the right one
-/// to continue with.
-fn retired(mut authority: Authority, is_after_jump: bool) -> Option<Vec<u8>> {
-    let status = match authority.status() {
-        AuthorityStatus::Active => AuthorityStatus::Old,
-        AuthorityStatus::Old if is_after_jump => AuthorityStatus::Old,
-        AuthorityStatus::Prepared => AuthorityStatus::Revoked,
-        _ => return None,
-    };
-    authority.set_status(status);
-    authority.vacant = authority.node_id != 0 && status == AuthorityStatus::Old;
-    Some(authority.encode_to_vec())
+/// An authority in the new epoch. One of a former member or a lost token becomes old, and stays trusted. In a state
+/// from a wrong date, an old one may be the right one to continue with.
+fn continued(mut authority: Authority, keys: &KeptKeys, is_after_jump: bool) -> Authority {
+    let (status, is_shared) = (authority.status(), authority.node_id == 0);
+    authority.may_have_signed |= status == AuthorityStatus::Prepared;
+    let is_kept = matches!(keys, KeptKeys::Other(id) if *id == authority.id);
+    if is_shared && (is_kept || *keys == KeptKeys::Current) {
+        // The planner activates a prepared one by itself, because no other signs.
+        if is_kept && status == AuthorityStatus::Old {
+            authority.set_status(AuthorityStatus::Active);
+        }
+    } else if is_kept
+        || status == AuthorityStatus::Active
+        || status == AuthorityStatus::Old && is_after_jump
+    {
+        authority.set_status(AuthorityStatus::Old);
+        authority.vacant = !is_shared;
+        // Otherwise it would look displaced by a wrong date.
+        if is_shared && matches!(keys, KeptKeys::Other(_)) && authority.goal() == Goal::Keep {
+            authority.set_goal(Goal::Replace);
+        }
+    } else if status == AuthorityStatus::Prepared {
+        authority.give_up();
+    }
+    authority
 }

@@ -1,5 +1,6 @@
 //! A backup contains the state at one log position, and any damage is detected.
 
+mod narrowing;
 mod older;
 mod recover;
 mod restore;
@@ -233,7 +234,7 @@ fn history() -> Vec<LogEntry> {
 
 fn beginning(end: EpochEnd) -> EpochParameters {
     EpochParameters {
-        lacks_shared_keys: false,
+        keys: Default::default(),
         keeps_own_disk: true,
         withdrawals: Vec::new(),
         cluster_id: "next".into(),

@@ -285,6 +285,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         upstream: None,
         revocations: 0,
         timeline: None,
+        withdrawals: 0,
     };
     let cluster_of_level_1 = Cluster {
         feature_level: 1,

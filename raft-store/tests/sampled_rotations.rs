@@ -5,8 +5,9 @@ use chancery_raft_store::command::{
     NoteTrustingHosts,
 };
 use chancery_raft_store::model::{
-    Agent, Authority, BundleAuthority, Changed, Child, ConfirmedServer, HostList, Invitation,
-    JoinToken, Member, NodeToken, RemovedServer, Rotation, Rotations, SignIn, WrongDate,
+    Agent, Authority, BundleAuthority, Changed, Child, Cluster, ConfirmedServer, HostList,
+    Invitation, JoinToken, Member, NodeToken, RemovedServer, Rotation, Rotations, SignIn,
+    WrongDate,
 };
 use chancery_raft_store::{Actor, Command};
 
@@ -120,6 +121,20 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         ("record-rotations", message(rotations)),
         ("record-authority-with-goal", message(authority)),
         ("record-arrived-member", message(member)),
+        (
+            "record-authority-that-may-have-signed",
+            message(Authority {
+                may_have_signed: true,
+                ..Authority::default()
+            }),
+        ),
+        (
+            "record-cluster-with-withdrawals",
+            message(Cluster {
+                withdrawals: 1,
+                ..Default::default()
+            }),
+        ),
         (
             "record-agent-with-downstream-keys",
             message(Agent {

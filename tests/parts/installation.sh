@@ -31,6 +31,15 @@ try_on() {
     local session
     # shellcheck disable=SC2016
     session='set -a; if [ -e /run/session ]; then . /run/session; fi; eval "$1"; { export -p; echo "umask $(umask)"; } >/run/session'
+    # A user's terminal would show the recovery key.
+    # shellcheck disable=SC2016
+    session='chancery() {
+        case " $* " in
+            *" -recoveryKeyFile "*) ;;
+            " init "* | " join "*) [[ $(command chancery "$1" -h 2>&1) != *-recoveryKeyFile* ]] || set -- "$@" -recoveryKeyFile /root/first.recovery-key ;;
+        esac
+        command chancery "$@"
+    }; '$session
     touch "$dir/invitation"
     on "$1" timeout 120 bash -euo pipefail -c "$session" "$1" "$2" <"$dir/invitation" >"$dir/output" 2>&1 || return 1
     ! grep -q '^chancery-invite-' "$dir/output" || cp "$dir/output" "$dir/invitation"

@@ -4,7 +4,7 @@
 
 # Moves the recovery key from the first server of a cluster to a safe place.
 store_recovery_key() { # a host, the cluster's name
-    mv "$(file_on "$1" /etc/credstore/chancery.recovery-key)" "$dir/$2.recovery-key"
+    mv "$(file_on "$1" /root/first.recovery-key)" "$dir/$2.recovery-key"
 }
 
 # Destroys all servers with their disks, and restores on new machines with other IP addresses. host-3 is off from before a rotation that revokes

@@ -8,7 +8,7 @@ from world import TD, Failed, certificates, decode, eventually, fails, key_id, r
 
 SETTLE_SECONDS = 100
 # Conditions that say nothing about this test: it has no backup timer, its machine may be busy, and its disks do fill up.
-IGNORED = {"member_slow", "disk_slow", "full_backup_missing", "audit_retention_cut", "audit_admin_log_cut"}
+IGNORED = {"member_slow", "disk_slow", "full_backup_missing"}
 
 
 class Checks:

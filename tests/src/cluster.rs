@@ -314,7 +314,12 @@ impl Cluster {
             true => "",
             false => "\n[ratelimit]\nattestation = false\n",
         };
-        std::fs::write(&extra, format!("{}{limits}", options.extra))?;
+        // Hundreds of servers share one disk. The reserve of the audit log follows this one.
+        let storage = match options.extra.contains("[storage]") {
+            true => "",
+            false => "\n[storage]\nreserve_mib = 8\n",
+        };
+        std::fs::write(&extra, format!("{}{limits}{storage}", options.extra))?;
         let extra = extra.display().to_string();
         let head = dir.path().join("head.toml");
         std::fs::write(&head, options.head)?;

@@ -32,6 +32,20 @@ pub fn line(status: &StatusResponse, now_unix_s: i64) -> String {
     if has_silent {
         parts.push("the backups of servers that do not answer are not counted".to_owned());
     }
+    let all = || {
+        status
+            .members
+            .iter()
+            .filter_map(|member| member.backup.as_ref())
+    };
+    match all().filter_map(|of| of.stored_backup_at).max() {
+        Some(at) => parts.push(format!(
+            "the object store has one from {}",
+            text::relative(at.min(now_unix_s), now_unix_s)
+        )),
+        None if all().any(|of| of.has_store) => parts.push("the object store has none".to_owned()),
+        None => {}
+    }
     if best.key_id.is_empty() {
         parts.push("no recovery key (chancery backup recovery-key)".to_owned());
     } else if best.full_written_at.is_some() {
@@ -47,7 +61,7 @@ pub fn lacks(status: &BackupStatus) -> Vec<&str> {
     }
     let changes = status
         .is_outdated
-        .then_some("the latest authorities or locks");
+        .then_some("the latest authorities, locks or deletions");
     status
         .lacks
         .iter()

@@ -47,7 +47,7 @@ use clap::{FromArgMatches as _, Parser, Subcommand};
 
 pub use local_verb::{
     BackupFile, BackupRestore, ClusterInit, ClusterRecover, ClusterRejoin, HsmBench, HsmCheck,
-    HsmInit, KEY_TYPES, LocalVerb, MigrateConfig, ReceivedBackup, ReplayFlags, RunLocal,
+    HsmInit, KEY_TYPES, LocalVerb, MigrateConfig, ReceivedBackup, RestoreFlags, RunLocal,
     ServerFlags,
 };
 pub use verbs::backup::{BackupFull, BackupRecoveryKey, BackupVerify, save_state};

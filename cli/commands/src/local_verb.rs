@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 
+use chancery_admin_client::audit::Moment;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::session::Format;
@@ -161,9 +162,12 @@ pub struct ClusterRecover {
     /// Accepts a store that has lost data: an older copy, or one without its last writes
     #[arg(long = "shortStore")]
     pub short_store: bool,
-    /// What is applied from audit logs.
+    /// File with the recovery key, to read the later events in the object store of backup.store
+    #[arg(long = "recoveryKeyFile", value_name = "FILE")]
+    pub recovery_key_file: Option<PathBuf>,
+    /// The checks, and what is applied from audit logs.
     #[command(flatten)]
-    pub replay: ReplayFlags,
+    pub restore: RestoreFlags,
     /// Replaces $NAME and ${NAME} in the configuration file by environment variables
     #[arg(long = "expandEnv")]
     pub expand_env: bool,
@@ -175,7 +179,7 @@ pub struct ClusterRecover {
 /// Flags of the verbs that read a backup file.
 #[derive(Debug, Args)]
 pub struct BackupFile {
-    /// Backup file; - reads standard input
+    /// Backup file; - reads standard input. For verify and restore, also the address of an object store
     #[arg(long, value_name = "FILE")]
     pub file: PathBuf,
     /// Output format
@@ -194,23 +198,47 @@ pub struct BackupRestore {
     /// Replaces $NAME and ${NAME} in the configuration file by environment variables
     #[arg(long = "expandEnv")]
     pub expand_env: bool,
+    /// For a full backup: file with the recovery key; by default a prompt
+    #[arg(long = "recoveryKeyFile", value_name = "FILE")]
+    pub recovery_key_file: Option<PathBuf>,
+    /// Only runs the checks, and prints the report
+    #[arg(long = "dryRun")]
+    pub dry_run: bool,
     /// The backup.
     #[command(flatten)]
     pub backup: BackupFile,
-    /// What is applied from audit logs.
+    /// The checks, and what is applied from audit logs.
     #[command(flatten)]
-    pub replay: ReplayFlags,
+    pub restore: RestoreFlags,
 }
 
 /// Flags of the verbs that restore or recover a cluster.
 #[derive(Debug, Default, Args)]
-pub struct ReplayFlags {
-    /// Also applies the later locks, bans, suspensions and revocations in this archive or copy of audit logs
+pub struct RestoreFlags {
+    /// Also reads the later changes in this archive or copy of audit logs
     #[arg(long = "auditArchive", value_name = "DIR")]
     pub audit_archive: Option<PathBuf>,
-    /// Only lists the later locks, bans, suspensions and revocations. Stolen keys then work again
+    /// Applies nothing from audit logs, and only lists it. Stolen keys then work again
     #[arg(long = "skipReplay")]
     pub skip_replay: bool,
+    /// Undoes the deletions, locks and other changes from this time on: 2026-01-31T12:00:00Z, a day in UTC, or an age like 90m
+    #[arg(long = "undoFrom", value_name = "TIME", value_parser = Moment::parse)]
+    pub undo_from: Option<Moment>,
+    /// Undoes only the changes up to this time
+    #[arg(long = "undoUntil", value_name = "TIME", value_parser = Moment::parse)]
+    pub undo_until: Option<Moment>,
+    /// Undoes only the changes of this actor, as `audit search` shows it
+    #[arg(long = "undoActor", value_name = "ACTOR")]
+    pub undo_actor: Option<String>,
+    /// Continues even without a key for a root that hosts trust. Every host must then join again
+    #[arg(long = "acceptNewRoots")]
+    pub accept_new_roots: bool,
+    /// Continues although the cluster with this ID still runs, because a thief has it
+    #[arg(long = "stolenCluster", value_name = "ID")]
+    pub stolen_cluster: Option<String>,
+    /// If the recovery key was replaced after the backup: file with the current key. If it does not exist, a new key is written to it
+    #[arg(long = "newRecoveryKeyFile", value_name = "FILE", value_parser = chancery_cli::not_stdout())]
+    pub new_recovery_key_file: Option<PathBuf>,
 }
 
 /// `hsm init`.

@@ -4,7 +4,10 @@ trustDomain: ""
 # A change leaves pods without SVIDs until their agent is replaced, and leaves the entries of the old name behind.
 clusterName: default
 clusterDomain: cluster.local
-# The settings of `chancery init`: CAs last a year, or a week below a parent, and expired hosts may return for 30 days.
+# A cluster for tests, without backups. Any other new cluster needs backup.existingSecret.
+dev: false
+# Only the lifetimes of `chancery init`, which backup.existingSecret sets too: CAs last a year, or a week below a parent,
+# and expired hosts may return for 30 days.
 production: false
 # HOST:PORT of the servers for clients outside this Kubernetes cluster. Invitations and enrolments contain it.
 # Default: port 443 of admin.ingress.host, if that Ingress is enabled.
@@ -57,9 +60,10 @@ server:
     # Default: the cluster's default class.
     className: ""
   keys:
-    # `disk`: each server has its own CA keys on its volume. `pkcs11`: all use one HSM.
+    # `disk`: each server has the CA keys on its volume. `pkcs11`: all use one HSM.
     backend: disk
-    # Secret with the key `passphrase` (disk, optional) or `pin` (pkcs11, required).
+    # Secret with the key `passphrase` (disk) or `pin` (pkcs11, required). Default with backup.existingSecret: a Job creates
+    # a passphrase once.
     existingSecret: ""
     pkcs11:
       # Path in the container; mount it with extraVolumes and extraVolumeMounts.
@@ -242,12 +246,17 @@ csiDriver:
   podAnnotations: {}
   initContainers: []
 
-# Scheduled backups: docs/runbooks/recovery-on-kubernetes.md.
+# Backups: docs/runbooks/recovery-on-kubernetes.md.
 backup:
-  # A cron schedule, such as "17 3 * * *". Default: no backups.
-  schedule: ""
-  # Older backups of the same cluster are deleted.
+  # Secret with the key `backup-key`, from `chancery backup recovery-key -writerKeyFile`. Each server then writes full backups
+  # to its volume. For `store`, it may also have AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  existingSecret: ""
+  # An S3-compatible store for those backups and the admin log: s3://BUCKET/FOLDER or https://HOST/BUCKET/FOLDER.
+  store: ""
+  # Older daily backups of the same cluster are deleted, except in the store.
   keep: 14
+  # A cron schedule, such as "17 3 * * *", for unencrypted backups of the state alone.
+  schedule: ""
   # Required with a schedule: where backups are stored. Example: {persistentVolumeClaim: {claimName: backups}}
   volume: {}
   # Required with a schedule: an image with `sh` and `kubectl`. It may run commands in the servers' pods.
@@ -261,8 +270,12 @@ recovery:
   clusterID: ""
   # Number of the pod that recovers or restores: 0, 1 or 2.
   pod: 0
-  # Name of the backup file to restore. Default: the pod recovers from its own data.
+  # The backup to restore: the address of a store, or a file below /var/lib/chancery. Default: the pod recovers from its own data.
   backup: ""
+  # For a full backup: Secret with the key `recovery-key`. Pods mount it only while `backup` is set.
+  existingSecret: ""
+  # Continues without a key for a root that workloads trust.
+  acceptNewRoots: false
   # Recovers from a store that has lost data.
   shortStore: false
 

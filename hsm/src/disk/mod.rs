@@ -100,6 +100,50 @@ pub fn inspect(bytes: &[u8]) -> Result<KeyFileFacts, KeyFileProblem> {
     })
 }
 
+/// A key file, and its private key as PKCS#8.
+pub type OpenFile = (KeyFileFacts, Zeroizing<Vec<u8>>);
+
+/// Opens key files that are in memory, such as those of a backup. Leaves
+/// out the files that are damaged, or that none of the passphrases opens. Blocks.
+///
+/// # Errors
+/// [`SignerError::PassphraseFile`].
+pub fn open_files<'a>(
+    files: impl Iterator<Item = &'a [u8]>,
+    passphrase_files: &[PathBuf],
+) -> Result<Vec<OpenFile>, SignerError> {
+    let mut passphrases = passphrase_files
+        .iter()
+        .map(|path| Passphrase::read(path))
+        .collect::<Result<Vec<_>, _>>()?;
+    let mut opened = Vec::new();
+    for file in files.filter_map(|bytes| KeyFile::parse(bytes).ok()) {
+        let (pkcs8, sealed) = match &file.private {
+            Private::Plain(pkcs8) => (Some(Zeroizing::new(pkcs8.to_vec())), false),
+            Private::Sealed(sealed) => (
+                passphrases
+                    .iter_mut()
+                    .find_map(|one| one.open(sealed).ok()?.ok()),
+                true,
+            ),
+        };
+        let matches = |pkcs8: &Zeroizing<Vec<u8>>| {
+            SoftwareKey::from_pkcs8(file.key.clone(), file.public.clone(), pkcs8).is_some()
+        };
+        if let Some(pkcs8) = pkcs8.filter(matches) {
+            opened.push((
+                KeyFileFacts {
+                    key: file.key,
+                    public: file.public,
+                    sealed,
+                },
+                pkcs8,
+            ));
+        }
+    }
+    Ok(opened)
+}
+
 impl DiskSigner {
     /// Locks the directory and reads every key in it.
     ///

@@ -1,4 +1,4 @@
-//! Writes an issuance log, searches it and verifies it, each beside the limit of this machine.
+//! Writes an issuance log, searches, copies and verifies it, each beside the limit of this machine.
 //!
 //! `AUDIT_EVENTS` sets the number of events. With `AUDIT_DIRECTORY` the log stays there.
 
@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_audit_log::archive::{Copied, piece};
+use chancery_audit_log::copies::Copies;
 use chancery_audit_log::read::{Filter, Match, Start, page};
 use chancery_audit_log::verify::{Kept, verify};
 use chancery_audit_log::write::{Log, Retention};
@@ -42,6 +44,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         "search by SPIFFE ID: {seconds:.2} s, {:.1} times as long; {found} found",
         seconds / limit
     );
+    let holder = tempfile::tempdir()?;
+    let (seconds, ()) = timed(|| copy(&directory, holder.path()))?;
+    println!("copy: {:.1} µs per event", seconds * 1e6 / count as f64);
     let (limit, _) = timed(|| read_files(&directory, &mut |bytes| drop(fingerprint(bytes))))?;
     let (seconds, report) =
         timed(|| Ok(verify(&[directory], Kept::default(), false, &mut |_| ())?))?;
@@ -72,13 +77,29 @@ fn id(workload: u64) -> String {
     )
 }
 
-/// Events with the fields and lengths of `workload_x509_svid`.
-fn write(directory: &Path, count: u64) -> Outcome<()> {
-    let writer = Writer {
+fn writer() -> Writer {
+    Writer {
         cluster: "0ac801ca-692f-46e7-be17-eec835bb60d6".into(),
         node: 1,
-    };
-    let key = Arc::new(SigningKey::derive(writer, b"benchmark"));
+    }
+}
+
+/// The work of both servers on their files, without the network between them.
+fn copy(directory: &Path, holder: &Path) -> Outcome<()> {
+    let mut copies = Copies::new(holder, LogName::Issuance);
+    loop {
+        let mut copied = Copied::default();
+        let fetch = |wanted| piece(directory, LogName::Issuance, wanted);
+        copies.update(&writer(), u64::MAX, &mut copied, fetch)?;
+        if copied.events == 0 {
+            return Ok(());
+        }
+    }
+}
+
+/// Events with the fields and lengths of `workload_x509_svid`.
+fn write(directory: &Path, count: u64) -> Outcome<()> {
+    let key = Arc::new(SigningKey::derive(writer(), b"benchmark"));
     let (bytes, age) = (1 << 40, Duration::MAX);
     let log = Log::new(directory, LogName::Issuance, key, Retention { bytes, age });
     let uuid = |number: u64| format!("{number:08x}-692f-46e7-be17-eec835bb60d6");

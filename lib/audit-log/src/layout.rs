@@ -183,6 +183,14 @@ impl SegmentDir {
             .and_then(|head| head.time()))
     }
 
+    /// Time of the last event of the bundle that has the event `index`.
+    pub(crate) fn last_time(&self, index: u64) -> io::Result<Option<Timestamp>> {
+        let mut bundle = Vec::new();
+        self.read_bundle(index / WIDTH, &mut bundle)?;
+        let last = frames(&bundle).last();
+        Ok(last.and_then(|last| Head::of(last.event)?.time()))
+    }
+
     /// The last bundle that begins before `time` and before the event `end`; 0 if there is none. Within
     /// a segment, time never goes back.
     pub(crate) fn last_bundle_before(&self, time: Timestamp, end: u64) -> io::Result<u64> {

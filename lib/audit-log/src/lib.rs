@@ -22,6 +22,7 @@
 //! | [`read`] | searches a log, and merges the logs of several nodes |
 //! | [`verify`] | checks a copy |
 //! | [`archive`] | copies a log, and checks it on arrival |
+//! | [`copies`] | keeps and reads a server's copies of other servers' logs |
 //! | [`redact`] | removes secrets from text |
 //!
 //! This crate starts no threads and uses no network. Callers supply the time of events.
@@ -35,6 +36,7 @@
 pub mod archive;
 mod bundle;
 mod checkpoint;
+pub mod copies;
 mod event;
 mod extract;
 mod layout;

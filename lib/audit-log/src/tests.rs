@@ -1,6 +1,7 @@
 //! Tests on real files.
 
 mod archive;
+mod copies;
 mod extracts;
 mod forgeries;
 mod read;

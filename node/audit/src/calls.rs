@@ -25,14 +25,18 @@ const DENIED_BYTES_MAX: usize = 4 << 10;
 const DENIED_TIME_MAX: Duration = Duration::from_millis(200);
 /// Refused items of a batch in one event.
 const ITEMS_MAX: usize = 32;
+/// Changes that come in large numbers and take no access away. They do not wait for a signature.
+const ONLY_GRANTING: [&str; 2] = [
+    "/spire.api.server.agent.v1.Agent/CreateJoinToken",
+    "/spire.api.server.entry.v1.Entry/BatchCreateEntry",
+];
 
 /// How calls of a method get into the audit log. A denied call of any method has an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audited {
     /// It changes nothing, so it has no event.
     Reads,
-    /// An agent or a downstream server reports about itself. What that changes has an event; the call
-    /// works while the audit log does not.
+    /// An agent or a downstream server reports about itself. What that changes has an event.
     Reports,
     /// It returns credentials. Signing writes an event for each.
     Issues,
@@ -48,8 +52,12 @@ pub enum Audited {
 pub fn actor(caller: &Caller, method: &str) -> Actor {
     let (id, address) = match caller {
         Caller::Local(local) => {
-            let pid = local.pid().map(|pid| format!("pid:{pid}"));
-            (format!("uid:{}", local.uid()), pid.unwrap_or_default())
+            let address = match (local.login_uid(), local.pid()) {
+                (Some(login), Some(pid)) => format!("login:{login}/pid:{pid}"),
+                (None, Some(pid)) => format!("pid:{pid}"),
+                (_, None) => String::new(),
+            };
+            (format!("uid:{}", local.uid()), address)
         }
         Caller::Anonymous(caller) => (Actor::ANONYMOUS.to_owned(), caller.address().to_string()),
         Caller::Key(caller) => (Actor::ANONYMOUS.to_owned(), caller.address().to_string()),
@@ -98,20 +106,16 @@ impl Audit {
     }
 
     /// Begins an authorized call. Pass its response to [`AuditedCall::end`].
-    ///
-    /// # Errors
-    /// As [`Audit::ensure_writable`], if the call would have an event.
     pub fn begin(
         &self,
         audited: Audited,
         actor: &Actor,
         is_administrator: bool,
         request: &mut Request<Body>,
-    ) -> Result<Option<AuditedCall>, Status> {
+    ) -> Option<AuditedCall> {
         if matches!(audited, Audited::Reads | Audited::Reports) {
-            return Ok(None);
+            return None;
         }
-        self.ensure_writable()?;
         let call = AuditedCall {
             audit: self.clone(),
             audited,
@@ -133,17 +137,21 @@ impl Audit {
             });
             *request.body_mut() = Body::new(body);
         }
-        Ok(Some(call))
+        Some(call)
     }
 }
 
 impl AuditedCall {
     /// Records the call if necessary. The events of an administrator's call are written when this
-    /// returns.
+    /// returns, and those of a change that may take access away are signed.
     pub async fn end(mut self, mut response: Response<Body>) -> Response<Body> {
         self.has_ended = true;
         let failure = Status::from_header_map(response.headers());
-        match failure.filter(|status| status.code() != Code::Ok) {
+        let failure = failure.filter(|status| status.code() != Code::Ok);
+        let may_withdraw = failure.is_none()
+            && matches!(self.audited, Audited::Changes | Audited::ChangesItems)
+            && !ONLY_GRANTING.contains(&self.actor.method.as_str());
+        match failure {
             Some(status)
                 if self.records_any_failure() || status.code() == Code::Unauthenticated =>
             {
@@ -162,6 +170,9 @@ impl AuditedCall {
         }
         if self.is_administrator && self.audited != Audited::Issues {
             self.audit.flush().await;
+        }
+        if may_withdraw {
+            self.audit.changes_signed().await;
         }
         response
     }

@@ -9,15 +9,17 @@
 //! | refused calls and attestations | [`calls`] and [`Audit::refused`], rate-limited | `refusals` |
 //! | checkpoints of all nodes | [`Changes`], after [`publish_checkpoints`] proposed them | `checkpoints` |
 //!
-//! Two threads do all work on files, so a disk that hangs blocks neither calls nor consensus: `writer`
-//! appends, and `upkeep` syncs, signs and deletes.
+//! Threads do all work on files, so a disk that hangs blocks neither calls nor consensus: `writer`
+//! appends, `upkeep` syncs, signs and deletes, and [`keep_copies`] copies the logs of another member.
 //!
 //! A restore reads the changes after its backup with [`replay`].
 //!
 //! Invariants:
 //!
-//! - An audit event is written before the SVID that it is about is returned, unless events cannot
-//!   be written.
+//! - No workload receives an SVID whose event is not written, unless `audit.on_failure` is `continue`,
+//!   or an upgraded server has not had its reserve yet.
+//! - A log that cannot be written stops nothing else.
+//! - Lack of disk space deletes no event. Only a log's age and size limits do.
 //! - Only administrators and the cluster itself can cause the events that
 //!   `node/audit/src/protected.rs` retains.
 //! - Recording a checkpoint causes no event that needs another checkpoint in the Raft log.
@@ -25,6 +27,7 @@
 pub mod calls;
 mod changes;
 mod checkpoints;
+mod copies;
 pub mod events;
 mod outages;
 mod protected;
@@ -34,6 +37,9 @@ pub mod replay;
 mod request;
 mod self_check;
 mod settings;
+mod signed_changes;
+mod size_limits;
+mod space;
 mod tap;
 mod upkeep;
 mod watchdog;
@@ -42,13 +48,13 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use chancery_audit_log::redact;
 pub use chancery_audit_log::redact::text as redact;
-use chancery_audit_log::write::Log;
+use chancery_audit_log::write::{Log, Retention};
 pub use chancery_audit_log::{Event, Events, LogName, fingerprint};
 use chancery_audit_log::{PublicKey, SigningKey, Timestamp, Writer};
 use chancery_base::environment::{self, Stopwatch};
@@ -57,13 +63,16 @@ use tonic::Status;
 
 pub use self::changes::Changes;
 pub use self::checkpoints::{checkpoints_to_keep, of_downstream, of_members, publish_checkpoints};
+pub use self::copies::{CopiesService, keep_copies};
 use self::outages::Outages;
 pub use self::reader::{PeerService, Reader};
 pub use self::refusals::Refusal;
 use self::refusals::RefusalLimits;
 pub use self::request::read_as_every_request;
 pub use self::self_check::SelfCheck;
-pub use self::settings::{DIRECTORY, OnFailure, Settings};
+pub use self::settings::{DIRECTORY, Limits, OnFailure, Settings};
+pub use self::signed_changes::sign_changes;
+use self::space::Space;
 use self::writer::{Job, Queue};
 
 /// How long a call waits for its events. After that, the disk counts as hanging.
@@ -82,8 +91,9 @@ struct Inner {
     files: OnceLock<Files>,
     outages: Mutex<Outages>,
     refusals: Mutex<RefusalLimits>,
-    /// Free bytes of the store's disk if the audit directory is on it, otherwise `u64::MAX`.
-    shared_free: AtomicU64,
+    space: Space,
+    /// Set by [`sign_changes`].
+    sign_requests: OnceLock<signed_changes::Requests>,
     /// The latest date that running time has confirmed, in Unix seconds; 0 while it is unknown.
     settled_time: AtomicI64,
     /// Since the `upkeep` thread last finished its work.
@@ -102,12 +112,13 @@ impl Audit {
     /// An audit log that keeps events in memory until [`Audit::start`].
     pub fn new(settings: Settings) -> Self {
         let inner = Inner {
+            space: Space::new(&settings),
             settings,
             queue: Queue::new(),
             files: OnceLock::new(),
             outages: Mutex::default(),
             refusals: Mutex::default(),
-            shared_free: AtomicU64::new(u64::MAX),
+            sign_requests: OnceLock::new(),
             settled_time: AtomicI64::new(0),
             upkeep_done: Mutex::new(Stopwatch::start()),
         };
@@ -131,7 +142,9 @@ impl Audit {
         };
         let key = Arc::new(SigningKey::derive(writer, secret));
         let log = |name: LogName| {
-            let retention = settings.retention[name as usize];
+            let Limits { bytes, age } = settings.limits[name as usize];
+            let bytes = bytes.unwrap_or(size_limits::fixed(name));
+            let retention = Retention { bytes, age };
             let log = Log::new(&settings.directory, name, Arc::clone(&key), retention);
             match name {
                 LogName::Admin => log.protecting(protected::is_cluster_wide),
@@ -156,26 +169,15 @@ impl Audit {
         }
     }
 
-    /// Writes events, and returns when they are in the file.
+    /// Writes the events of credentials, and returns when they are in the file.
     ///
     /// # Errors
-    /// UNAVAILABLE if they are not, and `audit.on_failure` is `refuse`.
+    /// UNAVAILABLE if they are not, unless this node issues without events. Then nobody must receive the credentials.
     pub async fn write(&self, log: LogName, events: Events) -> Result<(), Status> {
-        let (job, done) = Job::awaited(log, events);
-        let was_hanging = lock(&self.inner.outages).is_hanging;
-        let written = match self.inner.submit(job) {
-            Err(why) => Err(why),
-            Ok(()) if was_hanging => Err(outages::HANGS.to_owned()),
-            Ok(()) => match tokio::time::timeout(WRITE_LIMIT, done).await {
-                Ok(written) => written.unwrap_or_else(|_| Err(writer::STOPPED.to_owned())),
-                Err(_) => {
-                    self.inner.outages(|outages| outages.is_hanging = true);
-                    Err(outages::HANGS.to_owned())
-                }
-            },
-        };
-        match (written, self.inner.settings.on_failure) {
-            (Err(why), OnFailure::Refuse) => {
+        let is_required = self.inner.requires_events();
+        match self.inner.write(log, events, is_required).await {
+            // The first job tells whether this node was upgraded.
+            Err(why) if self.inner.requires_events() => {
                 tracing::debug!(
                     why,
                     "a call was refused, because its audit events are not written"
@@ -186,6 +188,11 @@ impl Audit {
         }
     }
 
+    /// Writes events, and returns when they are in the file or counted as lost.
+    pub async fn write_if_possible(&self, log: LogName, events: Events) {
+        let _ = self.inner.write(log, events, false).await;
+    }
+
     /// Writes events in the background.
     pub fn send(&self, log: LogName, events: Events) {
         // A failure is counted.
@@ -194,21 +201,32 @@ impl Audit {
 
     /// Returns when the events that were sent so far are written or lost.
     pub async fn flush(&self) {
-        let _ = self.write(LogName::Admin, Events::default()).await;
+        self.write_if_possible(LogName::Admin, Events::default())
+            .await;
+    }
+
+    /// Writes another small file without which no SVID can be issued. If the disk is full, it tries again with
+    /// space from the log's reserve. It blocks.
+    ///
+    /// # Errors
+    /// Those of `write`.
+    pub fn with_reserve(&self, write: impl Fn() -> std::io::Result<()>) -> std::io::Result<()> {
+        self.inner.space.retry_with_loan(|| 0, write)
     }
 
     /// Whether events of SVIDs or changes cannot be written now.
     pub fn is_failing(&self) -> bool {
-        lock(&self.inner.outages).cause_of_refusing().is_some()
+        let has_admin_outage = lock(&self.inner.outages).of(LogName::Admin).is_some();
+        has_admin_outage || self.inner.issuance_failure().is_some()
     }
 
-    /// Why this node refuses calls that would have events, if it does.
+    /// Why this node issues no SVIDs to workloads, if it does not.
     pub fn obstacle(&self) -> Option<String> {
-        let refuses = self.inner.settings.on_failure == OnFailure::Refuse;
-        refuses.then(|| lock(&self.inner.outages).cause_of_refusing())?
+        let inner = &self.inner;
+        inner.issuance_failure().filter(|_| inner.requires_events())
     }
 
-    /// Call it before anything that needs an event.
+    /// Call it before signing anything that needs an event.
     ///
     /// # Errors
     /// UNAVAILABLE while there is an [obstacle](Audit::obstacle).
@@ -218,6 +236,43 @@ impl Audit {
 }
 
 impl Inner {
+    /// Whether workloads receive no SVID without its event.
+    fn requires_events(&self) -> bool {
+        match self.settings.on_failure {
+            Some(choice) => choice == OnFailure::Refuse,
+            None => !self.space.awaits_reserve(),
+        }
+    }
+
+    fn issuance_failure(&self) -> Option<String> {
+        let is_used_up = self.space.is_used_up();
+        let outages = lock(&self.outages);
+        outages.of_issuance(is_used_up).map(str::to_owned)
+    }
+
+    /// If the events are required, a failure does not count them as lost: what they describe does not happen.
+    async fn write(&self, log: LogName, events: Events, is_required: bool) -> writer::Written {
+        let (mut job, done) = Job::awaited(log, events);
+        job.is_kept = is_required;
+        let was_hanging = lock(&self.outages).is_hanging;
+        self.submit(job)?;
+        if was_hanging {
+            return Err(outages::HANGS.to_owned());
+        }
+        let Ok(written) = tokio::time::timeout(WRITE_LIMIT, done).await else {
+            self.outages(|outages| outages.is_hanging = true);
+            return Err(outages::HANGS.to_owned());
+        };
+        written.unwrap_or_else(|_| Err(writer::STOPPED.to_owned()))
+    }
+
+    /// The time by which retention measures ages. A wrong date must not delete the log, even if all nodes have it.
+    fn trusted_now(&self) -> Timestamp {
+        now().min(Timestamp::from_seconds(
+            self.settled_time.load(Ordering::Relaxed),
+        ))
+    }
+
     /// The logs, once this process may use them.
     fn logs(&self) -> Option<&[Log; 4]> {
         let files = self.files.get()?;
@@ -228,7 +283,11 @@ impl Inner {
     fn outages<T>(&self, change: impl FnOnce(&mut Outages) -> T) -> T {
         let mut outages = lock(&self.outages);
         let result = change(&mut outages);
-        outages.report(&self.settings);
+        outages.report(
+            &self.settings.directory,
+            self.space.is_used_up(),
+            self.requires_events(),
+        );
         result
     }
 }

@@ -7,10 +7,12 @@ use chancery_base::environment::Stopwatch;
 use chancery_conditions::catalogue::audit::AUDIT_FAILING;
 use serde::{Deserialize, Serialize};
 
-use crate::{OnFailure, Settings, WRITE_LIMIT};
+use crate::WRITE_LIMIT;
 
 /// The cause while writes do not return.
 pub(crate) const HANGS: &str = "writes take longer than 2 s";
+/// The cause while only the rest of the reserve is left.
+const USED_UP: &str = "the disk is nearly full, and the reserve is used up";
 /// File in the data directory by which a gap is recorded even after a restart.
 const FILE: &str = "audit-outage";
 
@@ -20,6 +22,8 @@ pub(crate) struct Outages {
     logs: [Option<Outage>; 4],
     /// A write has not returned in time. Calls do not wait for their events meanwhile.
     pub(crate) is_hanging: bool,
+    /// Why the events of SVIDs do not get from memory to the disk, if they do not.
+    pub(crate) unsynced: Option<String>,
     /// Since the `writer` thread began its current job.
     pub(crate) writing: Option<Stopwatch>,
     /// What the file has.
@@ -81,28 +85,29 @@ impl Outages {
         });
     }
 
-    /// Why calls must be refused, if that is configured.
-    pub(crate) fn cause_of_refusing(&self) -> Option<String> {
-        let outage = self.of(LogName::Issuance).or(self.of(LogName::Admin));
-        let cause = outage.map(|outage| outage.cause.as_str());
-        let cause = cause.or(self.is_hanging.then_some(HANGS))?;
-        Some(format!("it cannot write its audit log: {cause}"))
+    /// Why the events of workloads' SVIDs cannot be written, if they cannot.
+    pub(crate) fn of_issuance(&self, is_used_up: bool) -> Option<&str> {
+        let outage = self.of(LogName::Issuance);
+        outage
+            .map(|outage| outage.cause.as_str())
+            .or(self.is_hanging.then_some(HANGS))
+            .or(self.unsynced.as_deref())
+            .or(is_used_up.then_some(USED_UP))
     }
 
-    pub(crate) fn report(&self, settings: &Settings) {
+    pub(crate) fn report(&self, directory: &Path, is_used_up: bool, requires_events: bool) {
         let outages = || self.logs.iter().flatten();
-        let cause = outages().map(|outage| outage.cause.as_str()).next();
-        let text = cause.or(self.is_hanging.then_some(HANGS)).map(|cause| {
-            let effect = match settings.on_failure {
-                OnFailure::Refuse => "the node refuses calls".to_owned(),
-                OnFailure::Continue => {
-                    let lost = outages().fold(0, |sum, outage| outage.lost.saturating_add(sum));
-                    format!("{lost} events are lost so far")
-                }
+        let of_issuance = self.of_issuance(is_used_up);
+        let cause = of_issuance.or(outages().map(|outage| outage.cause.as_str()).next());
+        let text = cause.map(|cause| {
+            let lost = outages().fold(0, |sum, outage| outage.lost.saturating_add(sum));
+            let refusal = match of_issuance.is_some() && requires_events {
+                true => "; the server issues no SVIDs to workloads",
+                false => "",
             };
             format!(
-                "cannot write to {}: {cause}; {effect}",
-                settings.directory.display()
+                "cannot write to {}: {cause}{refusal}; {lost} events are lost so far",
+                directory.display()
             )
         });
         AUDIT_FAILING.set("", text);

@@ -11,7 +11,7 @@ use chancery_api::chancery::audit::v1::audit_peer_server::AuditPeer;
 use chancery_api::chancery::audit::v1::read_events_request::Start as WireStart;
 use chancery_audit_log::archive::{self, Wanted};
 use chancery_audit_log::read::{self, Filter, Match, Page, Position, Start};
-use chancery_audit_log::{LogName, SegmentName, Timestamp};
+use chancery_audit_log::{LogName, SegmentName, Timestamp, Writer, copies};
 use chancery_cluster::peer_channels::PeerChannels;
 use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use crate::checkpoints::{message, of_members};
+use crate::copies::Progress;
 use crate::{Changes, lock};
 
 /// Time limit of a page. A search ends its page after a second.
@@ -38,8 +39,9 @@ const TEXT_BYTES_MAX: usize = 4 << 10;
 #[derive(Clone)]
 pub struct Reader {
     changes: Changes,
-    state: StateHandle,
-    channels: PeerChannels,
+    pub(crate) state: StateHandle,
+    pub(crate) channels: PeerChannels,
+    pub(crate) progress: Progress,
     scans: Arc<Semaphore>,
 }
 
@@ -50,6 +52,7 @@ impl Reader {
             changes,
             state,
             channels,
+            progress: Progress::default(),
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
         }
     }
@@ -84,6 +87,7 @@ impl Reader {
             node_ids: directory.members().map(|member| member.node_id).collect(),
             checkpoints: of_members(&directory),
             downstream: downstream.map(message).collect(),
+            copies: Vec::new(),
         }
     }
 
@@ -141,9 +145,12 @@ impl Reader {
                 .map_err(Status::invalid_argument)?,
             is_extract: request.is_extract,
         };
-        let piece = self
-            .scan(log, move |directory| archive::piece(directory, log, wanted))
-            .await?;
+        let copy_of = copy_of(&request.copy_of)?;
+        let read = move |directory: &Path| match copy_of {
+            Some(writer) => copies::piece(directory, &writer, log, wanted),
+            None => archive::piece(directory, log, wanted),
+        };
+        let piece = self.scan(&format!("the {log} log"), read).await?;
         Ok(piece
             .map(|piece| api::Piece {
                 at: Some(api::Position {
@@ -162,9 +169,9 @@ impl Reader {
     }
 
     /// Reads the audit directory on a thread.
-    async fn scan<T: Send + 'static>(
+    pub(crate) async fn scan<T: Send + 'static>(
         &self,
-        log: LogName,
+        what: &str,
         read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Status> {
         let directory = self.audit().inner.settings.directory.clone();
@@ -172,19 +179,25 @@ impl Reader {
         tokio::task::spawn_blocking(move || (read(&directory), slot).0)
             .await
             .map_err(|error| Status::internal(error.to_string()))?
-            .map_err(|error| Status::unavailable(format!("cannot read the {log} log: {error}")))
+            .map_err(|error| Status::unavailable(format!("cannot read {what}: {error}")))
     }
 
     async fn read_own(
         &self,
         request: api::ReadEventsRequest,
     ) -> Result<api::ReadEventsResponse, Status> {
+        let copy_of = copy_of(&request.copy_of)?;
         let (log, start, filter) = parse(request).map_err(Status::invalid_argument)?;
+        if let Some(writer) = copy_of {
+            let read =
+                move |directory: &Path| copies::page(directory, &writer, log, start, &filter);
+            return self.scan("its copy", read).await.map(response);
+        }
         // A change that was just acknowledged must be found.
         self.changes.written().await;
         let obstacle = self.audit().outage(log);
         let mut page = self
-            .scan(log, move |directory| {
+            .scan(&format!("the {log} log"), move |directory| {
                 read::page(directory, log, start, &filter)
             })
             .await?;
@@ -214,11 +227,22 @@ async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, 
     tokio::time::timeout(PAGE_LIMIT, call).await.map_err(late)?
 }
 
+/// `None` for a node's own log.
+fn copy_of(text: &str) -> Result<Option<Writer>, Status> {
+    let invalid = || Status::invalid_argument("copy_of must be chancery/CLUSTER/node-ID");
+    match text {
+        "" => Ok(None),
+        text => Writer::parse(text).map(Some).ok_or_else(invalid),
+    }
+}
+
 fn log_named(name: &str) -> Result<LogName, &'static str> {
     LogName::parse(name).ok_or("log must be admin, issuance, refusals or checkpoints")
 }
 
-fn position(api::Position { segment, index }: api::Position) -> Result<Position, &'static str> {
+pub(crate) fn position(
+    api::Position { segment, index }: api::Position,
+) -> Result<Position, &'static str> {
     let segment = SegmentName::parse(&segment)
         .filter(|_| index < 1 << 48)
         .ok_or("position is not that of an earlier page")?;
@@ -297,10 +321,10 @@ impl AuditPeer for PeerService {
     ) -> Result<Response<api::Piece>, Status> {
         self.peers
             .check(&request, request.get_ref().target.as_ref())?;
-        self.reader
-            .own_piece(request.into_inner().piece.unwrap_or_default())
-            .await
-            .map(Response::new)
+        let request = request.into_inner().piece.unwrap_or_default();
+        let piece = self.reader.own_piece(request.clone()).await?;
+        self.reader.progress.served(&request, &piece);
+        Ok(Response::new(piece))
     }
 
     async fn read_own_events(

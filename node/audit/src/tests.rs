@@ -8,16 +8,28 @@ use tonic::Code;
 
 use super::*;
 
+/// Without a reserve, and without a store that needs space.
+pub(crate) fn settings(data_dir: &Path) -> Settings {
+    let store = chancery_cluster::disk::Margin {
+        min_free: 0,
+        reserve: 0,
+    };
+    Settings::read(
+        &mut ConfigFile::new(Default::default()),
+        Some(data_dir),
+        store,
+    )
+}
+
 pub(crate) fn started(data_dir: &Path, change: impl FnOnce(&mut Settings)) -> Audit {
-    let mut settings = Settings::read(&mut ConfigFile::new(Default::default()), Some(data_dir), 0);
-    settings.on_failure = OnFailure::Refuse;
+    let mut settings = settings(data_dir);
     change(&mut settings);
     let audit = Audit::new(settings);
     audit.start("c1", 1, b"secret").unwrap();
     audit
 }
 
-fn one(name: &str) -> Events {
+pub(crate) fn one(name: &str) -> Events {
     let mut events = Events::default();
     events.add(name);
     events
@@ -89,12 +101,12 @@ async fn write_directory_of_another_server_fails() {
 #[tokio::test]
 async fn write_disk_of_the_store_nearly_full_leaves_the_rest_to_the_store() {
     let dir = tempfile::tempdir().unwrap();
-    let audit = started(dir.path(), |settings| settings.store_min_free = 1 << 60);
+    let audit = started(dir.path(), |settings| settings.store.min_free = 1 << 60);
     audit
         .write(LogName::Issuance, one("first"))
         .await
         .unwrap_err();
-    assert!(audit.obstacle().unwrap().contains("the store's disk has"));
+    assert!(audit.obstacle().unwrap().contains("used up"));
     assert_eq!(names(dir.path()), [""; 0]);
     audit.finish();
 }
@@ -119,8 +131,7 @@ fn check_writer_hanging_disk_without_a_waiting_caller_is_an_obstacle() {
 #[tokio::test]
 async fn submit_waiting_jobs_keep_their_order_their_logs_and_their_answers() {
     let dir = tempfile::tempdir().unwrap();
-    let mut file = ConfigFile::new(Default::default());
-    let audit = Audit::new(Settings::read(&mut file, Some(dir.path()), 0));
+    let audit = Audit::new(settings(dir.path()));
     let (issuance, admin) = (LogName::Issuance, LogName::Admin);
     let jobs = [
         (issuance, "a"),
@@ -153,41 +164,24 @@ async fn start_new_log_is_signed_before_the_first_interval_ends() {
 }
 
 #[tokio::test]
-async fn cut_admin_log_while_another_file_grows_or_shrinks_keeps_the_events() {
-    let dir = tempfile::tempdir().unwrap();
-    let audit = started(dir.path(), |settings| {
-        settings.on_failure = OnFailure::Continue;
-        settings.store_min_free = 8 << 20;
-    });
-    let inner = &*audit.inner;
-    let log = || &inner.logs().unwrap()[LogName::Admin as usize];
-    // No extract keeps this kind of event.
-    let old = "registrar_entry";
-    for name in [old, "new"] {
-        let (job, done) = Job::awaited(LogName::Admin, one(name));
-        inner.submit(job).unwrap();
-        done.await.unwrap().unwrap();
-        log().finish_segment().unwrap();
+async fn write_without_room_after_an_upgrade_succeeds_unless_refuse_was_chosen() {
+    for (on_failure, is_issued) in [(None, true), (Some(OnFailure::Refuse), false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let writer = Writer::parse("chancery/c1/node-1").unwrap();
+        let key = Arc::new(SigningKey::derive(writer, b"secret"));
+        let (bytes, age) = (1 << 30, Duration::MAX);
+        let directory = dir.path().join(DIRECTORY);
+        Log::new(&directory, LogName::Admin, key, Retention { bytes, age })
+            .append(now(), &one("of_an_older_release"))
+            .unwrap();
+        let audit = started(dir.path(), |settings| {
+            settings.on_failure = on_failure;
+            settings.store.min_free = 1 << 60;
+        });
+        let written = audit.write(LogName::Issuance, one("svid")).await;
+        assert_eq!(written.is_ok(), is_issued);
+        assert_eq!(audit.ensure_writable().is_ok(), is_issued);
+        assert!(audit.is_failing());
+        audit.finish();
     }
-    let has_old_event = || {
-        let logs = dir.path().join(DIRECTORY);
-        let read = page(&logs, LogName::Admin, Start::Oldest, &Filter::default()).unwrap();
-        read.records
-            .iter()
-            .any(|record| record.json().contains(old))
-    };
-
-    let (plenty, short, none) = (1 << 30, inner.settings.last_resort() - 1, 0);
-    for (before, free) in [
-        (plenty, short),
-        (short, none),
-        (none, short),
-        (short, plenty),
-    ] {
-        upkeep::cut_admin_log(inner, log(), before, free).unwrap();
-        assert!(has_old_event(), "from {before} to {free} bytes");
-    }
-    upkeep::cut_admin_log(inner, log(), short, short).unwrap();
-    assert!(!has_old_event());
-    audit.finish();
 }

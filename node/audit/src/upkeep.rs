@@ -1,32 +1,28 @@
 //! The thread that syncs and signs the logs, and deletes what is too old or too much.
 
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chancery_audit_log::write::Log;
-use chancery_audit_log::{Events, LogName, Timestamp};
+use chancery_audit_log::{Events, LogName};
 use chancery_base::environment::Stopwatch;
 use chancery_conditions::catalogue::audit::{
-    AUDIT_ADMIN_LOG_CUT, AUDIT_CHECKPOINTS_FAILING, AUDIT_DAMAGED, AUDIT_DISK_LOW,
-    AUDIT_LOG_TOO_SMALL, AUDIT_RETENTION_CUT,
+    AUDIT_CHECKPOINTS_FAILING, AUDIT_DAMAGED, AUDIT_LOG_TOO_SMALL,
 };
 
 use crate::writer::{DAMAGE_NOTED_FOR, Job};
-use crate::{Audit, Inner, OnFailure, lock, now};
+use crate::{Audit, Inner, lock, now, size_limits};
 
 /// How often events are synced. A power failure can lose those of this time.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a log that has grown gets a checkpoint.
+/// How often a log that has grown is signed. Another server can copy only signed events.
+const SIGN_INTERVAL: Duration = Duration::from_secs(2);
+/// How often checkpoints go into the Raft log, the log of checkpoints is signed, and retention runs.
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a node that has just started looks for its first checkpoint. The other nodes learn its
 /// key from that checkpoint. Without it, the log of a removed node cannot be verified.
 pub(crate) const FIRST_LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long an early deletion stays a condition.
-const CUT_NOTED_FOR: Duration = Duration::from_secs(3_600);
-/// A disk for the audit log alone is nearly full below a tenth of its size, or below this if that is less.
-const OWN_DISK_LOW: u64 = 512 << 20;
 
 pub(crate) fn start(audit: Audit) -> io::Result<()> {
     let thread = std::thread::Builder::new().name("audit-upkeep".into());
@@ -36,7 +32,9 @@ pub(crate) fn start(audit: Audit) -> io::Result<()> {
 fn run(audit: &Audit) {
     let inner = &*audit.inner;
     let mut since_checkpoints = Stopwatch::start();
+    let mut since_signing = Stopwatch::start();
     let since_start = Stopwatch::start();
+    let mut bytes_at_start = [None; 4];
     loop {
         let is_first =
             since_start.elapsed() < CHECKPOINT_INTERVAL && audit.checkpoints().is_empty();
@@ -47,8 +45,13 @@ fn run(audit: &Audit) {
         if inner.queue.is_stopped.load(Ordering::Relaxed) {
             return;
         }
-        let free_before = inner.shared_free.load(Ordering::Relaxed);
-        measure_disk(inner);
+        if let Some(logs) = inner.logs() {
+            let disk = inner.space.measure();
+            inner.space.refresh(disk);
+            if let Some(disk) = disk {
+                set_size_limits(inner, logs, disk.size, &mut bytes_at_start);
+            }
+        }
         audit.report_suppressed(false);
         for log in LogName::ALL {
             let is_failing = lock(&inner.outages).of(log).is_some();
@@ -58,40 +61,75 @@ fn run(audit: &Audit) {
             }
         }
         save_outages(inner);
-        let signs = is_first || since_checkpoints.elapsed() >= CHECKPOINT_INTERVAL;
-        if signs {
-            since_checkpoints = Stopwatch::start();
-        }
-        if let Some(logs) = inner.logs() {
-            make_room(inner, logs, free_before);
-            for (name, log) in LogName::ALL.into_iter().zip(logs) {
-                report(name, signs, keep(inner, name, log, signs));
+        let is_complete = is_first || is_due(&mut since_checkpoints, CHECKPOINT_INTERVAL);
+        let signs = is_due(&mut since_signing, SIGN_INTERVAL);
+        let mut unsynced = None;
+        for (name, log) in LogName::ALL
+            .into_iter()
+            .zip(inner.logs().into_iter().flatten())
+        {
+            let synced = match is_complete || signs && name != LogName::Checkpoints {
+                true => inner.space.flush(log, Log::sign),
+                false => inner.space.flush(log, Log::sync),
+            };
+            if let (LogName::Issuance, Err(error)) = (name, &synced) {
+                unsynced = Some(format!("cannot sync or sign events: {error}"));
             }
+            let kept = match log.take_loss() {
+                true => Err(io::ErrorKind::NotFound.into()),
+                // Retention runs after a failure too, because it may make room.
+                false => synced.and(retain(inner, name, log, is_complete)),
+            };
+            report(name, is_complete, kept);
         }
         *lock(&inner.upkeep_done) = Stopwatch::start();
+        inner.outages(|outages| outages.unsynced = unsynced);
     }
 }
 
-fn keep(inner: &Inner, name: LogName, log: &Log, signs: bool) -> io::Result<()> {
-    let synced = if signs { log.sign() } else { log.sync() };
-    if log.take_loss() {
-        return Err(io::ErrorKind::NotFound.into());
+/// Restarts the stopwatch if it is.
+fn is_due(since: &mut Stopwatch, interval: Duration) -> bool {
+    let is_due = since.elapsed() >= interval;
+    if is_due {
+        *since = Stopwatch::start();
     }
-    let rotated = log.rotate(now());
-    // Retention runs after a failure too, because it may make room.
-    if signs || !matches!(rotated, Ok(false)) {
-        // A wrong date must not delete the log, even if all nodes have it.
-        let settled = Timestamp::from_seconds(inner.settled_time.load(Ordering::Relaxed));
-        let bytes = log.retain(now(), now().min(settled))?;
+    is_due
+}
+
+/// A disk can be enlarged while the server runs.
+fn set_size_limits(
+    inner: &Inner,
+    logs: &[Log; 4],
+    disk_bytes: u64,
+    bytes_at_start: &mut [Option<u64>; 4],
+) {
+    for ((name, log), at_start) in LogName::ALL.into_iter().zip(logs).zip(bytes_at_start) {
+        if inner.settings.limits[name as usize].bytes.is_some() {
+            continue;
+        }
+        // Retention reports a log that cannot be measured.
+        *at_start = at_start.or_else(|| log.bytes().ok());
+        if let Some(bytes) = *at_start {
+            log.set_max_bytes(size_limits::of_disk(name, disk_bytes, bytes));
+        }
+    }
+}
+
+/// Ends the open segment if it is due, and deletes old ones.
+fn retain(inner: &Inner, name: LogName, log: &Log, is_due: bool) -> io::Result<()> {
+    let rotated = inner.space.flush(log, |log| log.rotate(now()));
+    if is_due || !matches!(rotated, Ok(false)) {
+        let bytes = log.retain(now(), inner.trusted_now())?;
         chancery_telemetry::audit_bytes(name.as_str(), bytes);
         if let Some(begins) = log.take_cut() {
             let cause = format!(
-                "the {name} log has reached audit.{name}.max_size_mib, and now begins at {begins}"
+                "the {name} log has reached audit.{name}.max_size_mib ({} MiB), and now begins at {begins}",
+                log.retention().bytes >> 20
             );
             AUDIT_LOG_TOO_SMALL.note_for(DAMAGE_NOTED_FOR, name.as_str(), cause);
         }
     }
-    synced.and(rotated.map(drop))
+    rotated.map(drop)
 }
 
 fn report(name: LogName, is_complete: bool, kept: io::Result<()>) {
@@ -108,84 +146,6 @@ fn report(name: LogName, is_complete: bool, kept: io::Result<()>) {
             AUDIT_CHECKPOINTS_FAILING.raise(name.as_str(), cause);
         }
     }
-}
-
-/// Deletes one old segment if the store's disk is nearly full.
-fn make_room(inner: &Inner, logs: &[Log; 4], free_before: u64) {
-    let free = inner.shared_free.load(Ordering::Relaxed);
-    if free >= inner.settings.low_water() {
-        return;
-    }
-    for name in [LogName::Issuance, LogName::Refusals, LogName::Checkpoints] {
-        match logs[name as usize].make_room(now()) {
-            Ok(false) => continue,
-            Ok(true) => {
-                let mib = free >> 20;
-                tracing::warn!(log = %name, free_mib = mib, "deleted audit events early, because disk space is low");
-                let cause = format!(
-                    "the store's disk had {mib} MiB free, so old events of the {name} log were deleted"
-                );
-                AUDIT_RETENTION_CUT.note_for(CUT_NOTED_FOR, "", cause);
-            }
-            Err(error) => report(name, false, Err(error)),
-        }
-        return;
-    }
-    report(
-        LogName::Admin,
-        false,
-        cut_admin_log(inner, &logs[LogName::Admin as usize], free_before, free),
-    );
-}
-
-/// Deletes the oldest segment of the admin log, if the store would otherwise stop taking writes. If other
-/// files fill the disk, so that it would stop anyway, the events stay.
-///
-/// Two measurements in a row must agree: a disk that another program fills or empties passes through every size.
-pub(crate) fn cut_admin_log(
-    inner: &Inner,
-    log: &Log,
-    free_before: u64,
-    free: u64,
-) -> io::Result<()> {
-    let limit = inner.settings.last_resort();
-    let is_short = free.max(free_before) < limit;
-    let needed = limit.saturating_sub(free.min(free_before));
-    let is_allowed = inner.settings.on_failure == OnFailure::Continue;
-    if is_allowed && is_short && log.removable_bytes()? >= needed && log.make_room(now())? {
-        let cause = format!(
-            "the store's disk had {} MiB free, so the oldest events of the admin log were deleted",
-            free >> 20
-        );
-        tracing::error!("{cause}");
-        AUDIT_ADMIN_LOG_CUT.note_for(DAMAGE_NOTED_FOR, "", cause);
-    }
-    Ok(())
-}
-
-/// Measures the free space of the audit directory's disk.
-pub(crate) fn measure_disk(inner: &Inner) {
-    let settings = &inner.settings;
-    let mut folders = settings.directory.ancestors();
-    let measured = folders
-        .find_map(|folder| Some((folder.metadata().ok()?, rustix::fs::statvfs(folder).ok()?)));
-    let Some((folder, disk)) = measured else {
-        return;
-    };
-    let [free, size] = [disk.f_bavail, disk.f_blocks].map(|n| n.saturating_mul(disk.f_frsize));
-    let (shared_free, low) = match settings.data_dir.metadata() {
-        Ok(store) if store.dev() == folder.dev() => (free, settings.low_water()),
-        _ => (u64::MAX, (size / 10).min(OWN_DISK_LOW)),
-    };
-    inner.shared_free.store(shared_free, Ordering::Relaxed);
-    let cause = || {
-        format!(
-            "the disk of {} has {} MiB free",
-            settings.directory.display(),
-            free >> 20
-        )
-    };
-    AUDIT_DISK_LOW.set("", (free < low).then(cause));
 }
 
 pub(crate) fn save_outages(inner: &Inner) {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use chancery_base::environment::{self, SystemClock};
 use chancery_conditions::catalogue::audit::AUDIT_CHECKPOINTS_FAILING;
 
-use crate::outages::Outages;
 use crate::{Inner, lock};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -19,10 +18,16 @@ pub(crate) async fn run(inner: &Inner) {
     let mut ticks = environment::ticks(&SystemClock, INTERVAL);
     loop {
         ticks.tick().await;
-        inner.outages(Outages::check_writer);
         let upkeep_is_late = lock(&inner.upkeep_done).elapsed() > SYNC_DELAY_MAX;
         let hangs = upkeep_is_late
             .then_some("the audit log was not synced for 15 s; its disk is slow or hangs");
         AUDIT_CHECKPOINTS_FAILING.set("upkeep", hangs);
+        inner.outages(|outages| {
+            outages.check_writer();
+            // The thread clears it after its next sync.
+            if let Some(cause) = hangs {
+                outages.unsynced = Some(cause.to_owned());
+            }
+        });
     }
 }

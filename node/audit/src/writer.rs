@@ -15,6 +15,7 @@ use chancery_conditions::catalogue::audit::AUDIT_DAMAGED;
 use rustix::fs::{FlockOperation, flock};
 use tokio::sync::oneshot;
 
+use crate::outages::Outage;
 use crate::{Inner, lock, now, upkeep};
 
 /// Most jobs, and most bytes of events, that wait for the disk.
@@ -22,6 +23,10 @@ const JOBS_MAX: usize = 32_768;
 const BYTES_MAX: usize = 32 << 20;
 /// Most bytes of jobs that are merged into one write.
 const MERGED_BYTES_MAX: usize = 16 << 10;
+/// Disk space of an event beside its fields: time, index, hash, and its part of the last blocks of files.
+const EVENT_OVERHEAD: u64 = 128;
+/// Disk space for signing what a crashed process has left.
+const RECOVERY_BYTES: u64 = 8 << 20;
 /// How long damage stays a condition.
 pub(crate) const DAMAGE_NOTED_FOR: Duration = Duration::from_secs(24 * 3_600);
 /// The cause after [`Queue::stop`].
@@ -35,7 +40,7 @@ pub(crate) struct Job {
     log: LogName,
     events: Events,
     done: Vec<oneshot::Sender<Written>>,
-    /// The sender keeps the events and tries again, so a failure does not lose them.
+    /// A failure does not lose the events: the sender tries again, or withholds their credentials.
     pub(crate) is_kept: bool,
 }
 
@@ -145,7 +150,7 @@ impl Inner {
     }
 
     fn run(&self, receiver: &Receiver<Message>) {
-        upkeep::measure_disk(self);
+        self.space.load();
         // What the previous process wrote is signed now, even if no event follows.
         for log in LogName::ALL {
             self.finish_job(Job::new(log, Events::default()));
@@ -162,7 +167,7 @@ impl Inner {
                 Message::Stop(done) => {
                     for log in self.logs().into_iter().flatten() {
                         // After a failure the next start signs the segment.
-                        let _ = log.finish_segment();
+                        let _ = self.space.flush(log, Log::finish_segment);
                     }
                     upkeep::save_outages(self);
                     let _ = done.send(());
@@ -203,19 +208,12 @@ impl Inner {
         if events.is_empty() && outage.is_none() {
             return Ok(());
         }
-        let (free, floor) = (
-            self.shared_free.load(Ordering::Relaxed),
-            self.settings.floor(name),
-        );
-        if free < floor {
-            return Err(io::Error::other(format!(
-                "the store's disk has {} MiB free, and the audit log leaves {} MiB to the store",
-                free >> 20,
-                floor >> 20
-            )));
-        }
+        let recorded = outage.as_ref().map(Outage::event).unwrap_or_default();
+        let bytes = [&recorded, events].map(|e| e.bytes() as u64 + e.len() as u64 * EVENT_OVERHEAD);
+        let free = self.space.free();
+        let _loan = self.space.admit(name, bytes.iter().sum(), free)?;
         if let Some(outage) = outage {
-            log.append(now(), &outage.event())?;
+            log.append(now(), &recorded)?;
             self.outages(|outages| outages.recorded(name, &outage));
         }
         log.append(now(), events)
@@ -226,10 +224,14 @@ impl Inner {
         let files = self.files.get().ok_or_else(|| io::Error::other(STOPPED))?;
         if files.lock.get().is_none() {
             let locked = self.lock_directory()?;
+            self.space.refresh(self.space.measure());
             files.lock.get_or_init(|| locked);
         }
         let log = &files.logs[name as usize];
-        if let Some(damage) = log.recover()?.and_then(|found| found.damage) {
+        let recovered = self
+            .space
+            .retry_with_loan(|| RECOVERY_BYTES, || log.recover());
+        if let Some(damage) = recovered?.and_then(|found| found.damage) {
             let cause = format!("the last segment of the {name} log is damaged: {damage}");
             AUDIT_DAMAGED.note_for(DAMAGE_NOTED_FOR, name.as_str(), cause);
         }

@@ -5,7 +5,7 @@ use std::io::{BufReader, Read};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use chancery_raft_store::model::{
-    Authority, AuthorityKind, AuthorityStatus, BundleAuthority, Lock, Member,
+    Authority, AuthorityKind, AuthorityStatus, BundleAuthority, Lock, Member, Rotations,
 };
 use chancery_raft_store::store::StoreError;
 use chancery_raft_store::survivor::StoreSummary;
@@ -22,6 +22,8 @@ pub struct Facts {
     pub bundle_authorities: Vec<BundleAuthority>,
     /// Hosts know their addresses.
     pub members: Vec<Member>,
+    /// The members that were locked as stolen.
+    pub stolen_nodes: Vec<u64>,
     locks: Vec<Lock>,
 }
 
@@ -44,6 +46,10 @@ impl Facts {
                         .extend(BundleAuthority::decode(value)),
                     Some((Table::Members, _)) => facts.members.extend(Member::decode(value)),
                     Some((Table::Locks, _)) => facts.locks.extend(Lock::decode(value)),
+                    Some((Table::Rotations, _)) => {
+                        facts.stolen_nodes =
+                            Rotations::decode(value).unwrap_or_default().stolen_nodes
+                    }
                     _ => {}
                 }
             }
@@ -58,19 +64,34 @@ impl Facts {
             authorities: survivor.authorities.clone(),
             bundle_authorities: survivor.bundle_authorities.clone(),
             members: survivor.members.clone(),
-            locks: Vec::new(),
+            ..Self::default()
         }
     }
 
-    /// The X.509 authorities with which a restored server can continue, if it has their keys.
+    /// The X.509 authorities with which a restored server can continue if it has their keys, the best first. Those that
+    /// do not sign come last; hosts trust them too.
     pub fn signing_authorities(&self, now: i64) -> impl Iterator<Item = &Authority> {
-        self.authorities.iter().filter(move |authority| {
+        let mut all = Vec::from_iter(self.authorities.iter().filter(|authority| {
+            let is_suspect = authority.tainted || authority.compromised;
             authority.kind() == AuthorityKind::X509
-                && (authority.status() == AuthorityStatus::Active || authority.can_be_inherited())
-                // A shared one still signs until it is replaced.
-                && (authority.node_id == 0 || !(authority.tainted || authority.compromised))
                 && now < authority.expires_at
-        })
+                && match authority.status() {
+                    // A shared one still signs until it is replaced.
+                    AuthorityStatus::Active => authority.node_id == 0 || !is_suspect,
+                    AuthorityStatus::Old if authority.can_be_inherited() => true,
+                    AuthorityStatus::Prepared | AuthorityStatus::Old => {
+                        !is_suspect && !authority.upstream_tainted && !authority.is_from_future(now)
+                    }
+                    AuthorityStatus::Revoked | AuthorityStatus::Unspecified => false,
+                }
+        }));
+        all.sort_by_key(|a| {
+            (
+                a.status() != AuthorityStatus::Active && !a.can_be_inherited(),
+                std::cmp::Reverse(a.sequence),
+            )
+        });
+        all.into_iter()
     }
 
     /// Differs after each change that a restore should not undo.

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::WriterKey;
+use crate::sender::Sent;
 
 /// Its name in the data directory.
 pub const FOLDER: &str = "full-backup";
@@ -20,6 +21,9 @@ const KEY: &str = "key";
 const LAST: &str = "last";
 /// systemd starts a backup when this file is written.
 const DUE: &str = "due";
+const SENT: &str = "sent";
+/// Begins the name of a backup that waits to be sent to the object store.
+const OUTBOX: &str = "outbox_";
 const BYTES_MAX: usize = 1 << 20;
 
 /// The result of `chancery backup full`.
@@ -34,10 +38,34 @@ pub struct LastFullBackup {
     pub key_id: String,
     /// [`crate::Facts::fingerprint`].
     pub fingerprint: String,
+    /// [`chancery_raft_store::model::Cluster::withdrawals`] in that backup.
+    pub withdrawals: u64,
     /// What a restore needs from elsewhere.
     pub lacks: Vec<String>,
     /// Why the last attempt failed, or is incomplete.
     pub failure: Option<String>,
+}
+
+/// A backup that waits to be sent to the object store.
+pub(crate) struct Waiting {
+    pub(crate) path: PathBuf,
+    pub(crate) cluster_id: String,
+    pub(crate) key_id: String,
+    pub(crate) log_index: u64,
+    pub(crate) written_at: i64,
+}
+
+impl Waiting {
+    /// The server and a command may both remove it.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        fs::remove_file(&self.path).or_else(|error| {
+            if self.path.exists() {
+                Err(error)
+            } else {
+                Ok(())
+            }
+        })
+    }
 }
 
 /// The folder. Methods fail if a file cannot be read or written.
@@ -90,6 +118,66 @@ impl Folder {
         self.write(LAST, &serde_json::to_vec(last)?)
     }
 
+    /// Removes the key, so that nothing more is written for it.
+    pub fn remove_key(&self) -> io::Result<()> {
+        fs::remove_file(self.path(KEY))
+    }
+
+    /// Leaves a backup for the server to send, in place of those that it has not sent yet.
+    pub fn put_in_outbox(
+        &self,
+        key: &WriterKey,
+        log_index: u64,
+        written_at: i64,
+        mut backup: impl io::Read,
+    ) -> anyhow::Result<()> {
+        let path = self.path(&format!(
+            "{OUTBOX}{}_{}_{log_index}_{written_at}",
+            key.cluster_id,
+            key.id()
+        ));
+        let earlier = self.outbox()?;
+        // A fixed name, so that the next attempt replaces the remains of an interrupted one.
+        let new = NewFile::create(self.path("outbox.new"), 0o600)?;
+        io::copy(&mut backup, &mut new.file())
+            .with_context(|| format!("cannot write {}", path.display()))?;
+        hand_over(&self.data_dir, |name| name == FOLDER)?;
+        new.keep(&path)?;
+        Ok(earlier
+            .iter()
+            .filter(|other| other.path != path)
+            .try_for_each(Waiting::remove)?)
+    }
+
+    pub(crate) fn outbox(&self) -> io::Result<Vec<Waiting>> {
+        let parse = |item: fs::DirEntry| {
+            let name = item.file_name().into_string().ok()?;
+            let mut parts = name.strip_prefix(OUTBOX)?.split('_');
+            Some(Waiting {
+                path: item.path(),
+                cluster_id: parts.next()?.to_owned(),
+                key_id: parts.next()?.to_owned(),
+                log_index: parts.next()?.parse().ok()?,
+                written_at: parts.next()?.parse().ok()?,
+            })
+        };
+        Ok(self
+            .data_dir
+            .join(FOLDER)
+            .read_dir()?
+            .flatten()
+            .filter_map(parse)
+            .collect())
+    }
+
+    pub(crate) fn sent(&self) -> Option<Sent> {
+        serde_json::from_slice(&self.read(SENT).ok()??).ok()
+    }
+
+    pub(crate) fn set_sent(&self, sent: &Sent) -> anyhow::Result<()> {
+        self.write(SENT, &serde_json::to_vec(sent)?)
+    }
+
     pub(crate) fn ask_for_backup(&self) -> io::Result<()> {
         let mut file = fs::File::options()
             .write(true)
@@ -100,7 +188,8 @@ impl Folder {
         writeln!(file, "{}", environment::now())
     }
 
-    fn any_key(&self) -> anyhow::Result<Option<WriterKey>> {
+    /// The key, whichever cluster it is for.
+    pub fn any_key(&self) -> anyhow::Result<Option<WriterKey>> {
         self.read(KEY)?
             .map(|bytes| WriterKey::parse(&bytes))
             .transpose()

@@ -103,6 +103,19 @@ impl WriterKey {
             .context("the key for writing full backups is damaged")
     }
 
+    /// Reads the file of `backup.key_file`.
+    ///
+    /// # Errors
+    /// It cannot be read, or has no such key.
+    pub fn read(path: &std::path::Path) -> anyhow::Result<Self> {
+        let bytes = chancery_base::secret_file::SecretFile::document(path, 64 << 10)
+            .may_be_open(true)
+            .read()?;
+        Self::parse(&to_utf_8(&bytes)).with_context(|| {
+            format!("{} must be the file of `chancery backup recovery-key -writerKeyFile`, not the recovery key", path.display())
+        })
+    }
+
     /// For its file, and for other members.
     pub fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new(serde_json::to_vec(self).expect("it has only strings and numbers"))

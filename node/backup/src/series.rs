@@ -27,6 +27,24 @@ struct Existing {
     number: u32,
 }
 
+/// The name of the newest backup in a directory, of either kind, if it was written after `time` (RFC 3339).
+pub fn newest_after(directory: &Path, time: &str) -> Option<String> {
+    let time = time.replace(['-', ':'], "");
+    let is_later = |name: &String| {
+        let written = name
+            .strip_prefix("chancery-")
+            .and_then(|rest| rest.split_once("Z-"));
+        [".age", ".backup"].iter().any(|end| name.ends_with(end))
+            && written.is_some_and(|(written, _)| written > time.as_str())
+    };
+    let names = directory
+        .read_dir()
+        .ok()?
+        .flatten()
+        .filter_map(|item| item.file_name().into_string().ok());
+    names.filter(is_later).max()
+}
+
 /// `time` is in the format of RFC 3339. `keep` is the number of daily files; without it, all files stay.
 ///
 /// # Errors

@@ -1,5 +1,6 @@
 //! The server's part: passes the key between members, asks for a backup after a change, and reports its age.
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
 use crate::facts::is_outdated;
+use crate::sender::Sent;
+use crate::store::Address;
 use crate::{Folder, LastFullBackup, WriterKey};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,9 +30,19 @@ const FETCH_LIMIT: Duration = Duration::from_secs(5);
 const ASK_DELAY: Duration = Duration::from_secs(10);
 /// Limits the cost of many locks, and of a backup that keeps failing.
 const ASK_INTERVAL: Duration = Duration::from_secs(60);
+/// The same for deletions and updates, which a controller may make all day.
+const WITHDRAWALS_INTERVAL: Duration = Duration::from_secs(300);
 const OVERDUE_AFTER: Duration = Duration::from_secs(600);
 /// The daily timer has an hour of random delay, and a day may have 25 hours.
 const AGE_MAX_S: u64 = 27 * 3_600;
+
+/// The same if the server writes its backups itself.
+const OWN_AGE_MAX_S: u64 = 24 * 3_600;
+const LACKS_WITHDRAWALS: &str =
+    "its last full backup lacks the latest changes that took access away";
+
+/// Writes a full backup, and records the result in the [`Folder`]. It blocks.
+pub type WriteBackup = Arc<dyn Fn() -> anyhow::Result<()> + Send + Sync>;
 
 /// The background task.
 pub struct Upkeep {
@@ -41,6 +54,12 @@ pub struct Upkeep {
     pub folder: Folder,
     /// Whether the package's units write backups. Otherwise none is overdue before the first.
     pub is_packaged: bool,
+    /// For a server that writes its backups itself.
+    pub write: Option<WriteBackup>,
+    /// The object store.
+    pub store: Option<Address>,
+    /// A file with a key, which counts like that of another member.
+    pub key_file: Option<PathBuf>,
     /// Receives what `status` shows; `None` until the files have been read.
     pub status: Arc<Mutex<Option<BackupStatus>>>,
 }
@@ -50,13 +69,15 @@ struct Seen {
     key: anyhow::Result<Option<WriterKey>>,
     last: LastFullBackup,
     state_saved_at: Option<i64>,
+    stored_backup_at: Option<i64>,
+    has_unsent_backup: bool,
 }
 
 impl Upkeep {
     /// Never returns.
     pub async fn run(self) {
         let mut due_since = Stopwatch::start();
-        let mut asked: Option<Stopwatch> = None;
+        let mut asked: Option<(Stopwatch, _)> = None;
         let mut pause = Duration::ZERO;
         loop {
             tokio::time::sleep(std::mem::replace(&mut pause, LOOK_INTERVAL)).await;
@@ -70,18 +91,34 @@ impl Upkeep {
             if before.key_id != status.key_id {
                 tracing::info!(target: "chancery::audit", event = "recovery_key", key_id = status.key_id, before = before.key_id);
             }
-            let due = self.reason_for_backup(&status, &seen.last);
+            let due = self.reason_for_backup(&status, &seen);
             if due.is_none() || before.full_written_at != status.full_written_at {
                 due_since = Stopwatch::start();
             }
-            if due_since.elapsed() > ASK_DELAY
-                && asked.as_ref().is_none_or(|at| at.elapsed() > ASK_INTERVAL)
-            {
-                asked = Some(Stopwatch::start());
-                let folder = self.folder.clone();
-                if let Ok(Err(error)) = spawn_blocking(move || folder.ask_for_backup()).await {
-                    tracing::warn!(%error, "cannot ask for a full backup");
+            let interval = if due == Some(LACKS_WITHDRAWALS) {
+                WITHDRAWALS_INTERVAL
+            } else {
+                ASK_INTERVAL
+            };
+            let has_paused = asked.as_ref().is_none_or(|(at, reason)| {
+                at.elapsed()
+                    > if *reason == due {
+                        interval
+                    } else {
+                        ASK_INTERVAL
+                    }
+            });
+            if due_since.elapsed() > ASK_DELAY && has_paused {
+                asked = Some((Stopwatch::start(), due));
+                let (folder, write) = (self.folder.clone(), self.write.clone());
+                let ask =
+                    move || write.map_or_else(|| Ok(folder.ask_for_backup()?), |write| write());
+                if let Ok(Err(error)) = spawn_blocking(ask).await {
+                    tracing::warn!(error = format!("{error:#}"), "cannot get a full backup");
                 }
+            }
+            if let Some(at) = status.full_written_at.max(status.state_saved_at) {
+                chancery_telemetry::last_backup(at.unsigned_abs());
             }
             let is_expected = self.is_packaged || seen.last.written_at.is_some();
             let overdue = due.filter(|_| is_expected && due_since.elapsed() > OVERDUE_AFTER);
@@ -100,19 +137,34 @@ impl Upkeep {
         if cluster_id.is_empty() {
             return None;
         }
-        let read = move || Seen {
-            key: folder.key(&cluster_id),
-            last: folder.last(&cluster_id),
-            state_saved_at: std::fs::read_to_string(folder.data_dir.join("last-backup"))
-                .ok()
-                .and_then(|text| text.trim().parse().ok()),
+        let (store, key_file) = (self.store.clone(), self.key_file.clone());
+        let read = move || {
+            let adopted = key_file
+                .map(|file| adopt(&folder, WriterKey::read(&file)?, &cluster_id))
+                .transpose();
+            let key = folder.key(&cluster_id);
+            let own = key.as_ref().ok().and_then(Option::as_ref);
+            Seen {
+                // The outbox first, because a backup leaves it only after it is recorded as sent.
+                has_unsent_backup: store.is_some()
+                    && folder.outbox().is_ok_and(|waiting| !waiting.is_empty()),
+                stored_backup_at: store
+                    .zip(own)
+                    .and_then(|(address, key)| Sent::load(&folder, &address, key).backup_at),
+                key: adopted.and(key),
+                last: folder.last(&cluster_id),
+                state_saved_at: std::fs::read_to_string(folder.data_dir.join("last-backup"))
+                    .ok()
+                    .and_then(|text| text.trim().parse().ok()),
+            }
         };
         spawn_blocking(read).await.ok()
     }
 
     fn status_of(&self, seen: &Seen) -> BackupStatus {
         let key = seen.key.as_ref().ok().and_then(Option::as_ref);
-        let is_outdated = is_outdated(&seen.last.fingerprint, &self.state.local());
+        let is_outdated = is_outdated(&seen.last.fingerprint, &self.state.local())
+            || self.lacks_withdrawals(&seen.last);
         BackupStatus {
             key_id: key.map(WriterKey::id).unwrap_or_default(),
             key_generation: key.map_or(0, |key| key.generation),
@@ -122,14 +174,22 @@ impl Upkeep {
             is_outdated,
             fingerprint: seen.last.fingerprint.clone(),
             lacks: seen.last.lacks.clone(),
+            has_store: self.store.is_some(),
+            stored_backup_at: seen.stored_backup_at,
         }
     }
 
-    fn reason_for_backup(
-        &self,
-        status: &BackupStatus,
-        last: &LastFullBackup,
-    ) -> Option<&'static str> {
+    fn lacks_withdrawals(&self, last: &LastFullBackup) -> bool {
+        last.written_at.is_some() && last.withdrawals != self.state.local().cluster().withdrawals
+    }
+
+    fn reason_for_backup(&self, status: &BackupStatus, seen: &Seen) -> Option<&'static str> {
+        let last = &seen.last;
+        let age_max_s = if self.write.is_some() {
+            OWN_AGE_MAX_S
+        } else {
+            AGE_MAX_S
+        };
         Some(match last.written_at {
             _ if status.key_id.is_empty() => return None,
             None => "it has no full backup",
@@ -137,8 +197,17 @@ impl Upkeep {
             _ if last.key_id != status.key_id => {
                 "its last full backup needs the previous recovery key"
             }
-            _ if status.is_outdated => "its last full backup lacks the latest authorities or locks",
-            Some(at) if at.abs_diff(self.state.own_clock()) > AGE_MAX_S => {
+            _ if is_outdated(&last.fingerprint, &self.state.local()) => {
+                "its last full backup lacks the latest authorities or locks"
+            }
+            _ if status.has_store
+                && status.stored_backup_at.is_none()
+                && !seen.has_unsent_backup =>
+            {
+                "the object store has none of its backups"
+            }
+            _ if self.lacks_withdrawals(last) => LACKS_WITHDRAWALS,
+            Some(at) if at.abs_diff(self.state.own_clock()) > age_max_s => {
                 "its last full backup is more than a day old"
             }
             Some(_) => return None,
@@ -179,12 +248,17 @@ impl Upkeep {
             "node {node} has the key of another cluster"
         );
         let folder = self.folder.clone();
-        spawn_blocking(move || match folder.key(&key.cluster_id) {
-            // A command has replaced it meanwhile.
-            Ok(Some(own)) if (own.generation, own.id()) > (key.generation, key.id()) => Ok(()),
-            _ => folder.set_key(&key),
-        })
-        .await?
+        let cluster_id = key.cluster_id.clone();
+        spawn_blocking(move || adopt(&folder, key, &cluster_id)).await?
+    }
+}
+
+/// Uses `key` from now on, unless this server has a newer one.
+fn adopt(folder: &Folder, mut key: WriterKey, cluster_id: &str) -> anyhow::Result<()> {
+    cluster_id.clone_into(&mut key.cluster_id);
+    match folder.key(cluster_id) {
+        Ok(Some(own)) if (own.generation, own.id()) >= (key.generation, key.id()) => Ok(()),
+        _ => folder.set_key(&key),
     }
 }
 

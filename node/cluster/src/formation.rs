@@ -6,8 +6,10 @@
 //! the shared secret; see [`chancery_transport::peer_tls`]. The secret is not used later.
 
 mod admission;
+mod probe;
 mod standby;
 
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +29,7 @@ use zeroize::Zeroizing;
 
 pub use self::admission::Admission;
 use self::admission::NonMember;
+pub use self::probe::{RunningCluster, running_cluster};
 pub use self::standby::{Next, Standby, stand_by};
 use super::progress::{Progress, Waiting, list};
 use super::token::NodeToken;
@@ -135,6 +138,8 @@ pub struct Ways {
     pub token: Option<NodeToken>,
     /// The configured peers include this node, or are pods of its StatefulSet.
     pub by_list: bool,
+    /// Why this node must not found a cluster now, if there is a reason.
+    pub obstacle: Box<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync>,
 }
 
 /// Forms or joins a cluster. If this node is on the peer list, it answers the other peers on `port`
@@ -206,7 +211,11 @@ async fn search(
     new_cluster_id: String,
     progress: &Progress,
 ) -> Result<Formed, FormationError> {
-    let Ways { token, by_list } = ways;
+    let Ways {
+        token,
+        by_list,
+        obstacle,
+    } = ways;
     // Why the token is not valid.
     let mut refused = None;
     for round in 0u32.. {
@@ -231,13 +240,27 @@ async fn search(
             match ask_peers(plan, tls, token).await? {
                 Peers::Joined(formed) => return Ok(formed),
                 Peers::Waits(peers) => waiting_for.extend(peers),
+                Peers::AllNew if plan.peers.first() != Some(&plan.own) => {
+                    waiting_for.push(Waiting {
+                        peer: plan.peers.first().cloned().unwrap_or_default(),
+                        why: obstacle().await.unwrap_or_else(|| {
+                            "it creates the cluster when every listed peer runs".into()
+                        }),
+                    })
+                }
                 Peers::AllNew => match (token, refused.take()) {
                     (None, None) => {
-                        return Ok(Formed {
-                            cluster_id: new_cluster_id,
-                            node_id: 1,
-                            pins: Vec::new(),
-                            founder: true,
+                        let Some(why) = obstacle().await else {
+                            return Ok(Formed {
+                                cluster_id: new_cluster_id,
+                                node_id: 1,
+                                pins: Vec::new(),
+                                founder: true,
+                            });
+                        };
+                        waiting_for.push(Waiting {
+                            peer: "a decision".into(),
+                            why,
                         });
                     }
                     (None, Some(error)) => return Err(error),
@@ -266,7 +289,7 @@ async fn search(
 enum Peers {
     /// A member admitted this node.
     Joined(Formed),
-    /// This node is the first of the list, and every other one is new too.
+    /// Every other one is new too.
     AllNew,
     Waits(Vec<Waiting>),
 }
@@ -307,17 +330,10 @@ async fn ask_peers(
             }),
         }
     }
-    let first = plan.peers.first();
-    if !waiting_for.is_empty() {
-        return Ok(Peers::Waits(waiting_for));
-    }
-    if first == Some(&plan.own) {
-        return Ok(Peers::AllNew);
-    }
-    Ok(Peers::Waits(vec![Waiting {
-        peer: first.cloned().unwrap_or_default(),
-        why: "it creates the cluster when every listed peer runs".into(),
-    }]))
+    Ok(match waiting_for.is_empty() {
+        true => Peers::AllNew,
+        false => Peers::Waits(waiting_for),
+    })
 }
 
 /// Why no member admitted this node with its token.

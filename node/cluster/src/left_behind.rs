@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use chancery_conditions::catalogue::consensus::LEFT_BEHIND;
 use chancery_transport::PeerTls;
 
 use super::formation::{Plan, say_hello};
@@ -17,8 +16,6 @@ use super::{Barriers, Consensus};
 const ASK_EVERY: Duration = Duration::from_secs(2);
 /// The requests begin after this time without a quorum.
 const UNHEARD: Duration = Duration::from_secs(3);
-/// A node that has issued in its epoch logs the error once in this many requests.
-const TELL_EVERY: u32 = 15;
 
 /// The cluster continues without this node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,35 +33,23 @@ pub struct LeftBehind {
     pub theirs: String,
 }
 
-/// Returns if this node was left behind before it reached a quorum since its start. If it did reach
-/// one, it only logs the error repeatedly and continues to issue within its limit.
+/// Returns when this node was left behind. It must then stop, because it misses the locks of the new cluster.
 pub async fn left_behind(
     consensus: Consensus,
     barriers: Barriers,
     plan: Plan,
     tls: PeerTls,
 ) -> LeftBehind {
-    let mut told = 0u32;
     loop {
         tokio::time::sleep(ASK_EVERY).await;
         // Only a barrier proves a quorum: a restarted leader believes at first that it leads.
-        let age = barriers.age();
-        if age.is_some_and(|age| age <= UNHEARD) {
+        if barriers.age().is_some_and(|age| age <= UNHEARD) {
             continue;
         }
         for peer in plan.peers.iter().filter(|p| **p != plan.own) {
-            let Some(found) = ask(&consensus, &plan, &tls, peer).await else {
-                continue;
-            };
-            if age.is_none() {
+            if let Some(found) = ask(&consensus, &plan, &tls, peer).await {
                 return found;
             }
-            // It lasts: an epoch that has ended does not begin again.
-            LEFT_BEHIND.raise("", &found);
-            if told.is_multiple_of(TELL_EVERY) {
-                tracing::error!(error = %found, "left behind");
-            }
-            told = told.wrapping_add(1);
         }
     }
 }

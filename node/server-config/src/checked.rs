@@ -69,6 +69,8 @@ pub struct Config {
     pub kubernetes: super::Kubernetes,
     /// A cluster that its servers replace when they start.
     pub recovery: Option<super::Recovery>,
+    /// `[backup]`.
+    pub backup: super::Backup,
     /// `[[plugins]]`: the enabled ones.
     pub plugins: Vec<chancery_plugin::PluginConfig>,
     /// Upstream CA that signs this cluster's authorities; `None`: each is a root.

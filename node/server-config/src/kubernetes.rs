@@ -22,6 +22,7 @@ const ATTESTED: &str = "node_attestors.k8s_psat.clusters";
 const REGISTRARS: &str = "kubernetes.registrars";
 const CONFIG_MAPS: &str = "kubernetes.bundle_config_maps";
 const STATEFUL_SET: &str = "kubernetes.stateful_set.name";
+const CLAIM: &str = "kubernetes.stateful_set.claim";
 const CLUSTERS_MAX: usize = 256;
 
 /// Everything that uses the API servers of Kubernetes clusters.
@@ -55,6 +56,8 @@ pub struct BundleConfigMap {
 pub struct StatefulSet {
     /// Its path at the API server.
     pub path: String,
+    /// The path of this server's PersistentVolumeClaim.
+    pub claim_path: Option<String>,
     /// Peer addresses of its pods.
     pub addresses: PodAddresses,
     /// `None`: the service account of this pod.
@@ -158,12 +161,15 @@ pub(super) fn read(file: &mut ConfigFile, trust_domain: Option<&TrustDomain>, ow
     let name = file.optional(STATEFUL_SET, text(320), "none",
         "`NAMESPACE/NAME` of the StatefulSet that runs the servers. [Its pods join the cluster](reference/helm-chart.md#members-and-volumes), without tokens.");
     let kubeconfig = file.optional("kubernetes.stateful_set.kube_config_file", path(), "the pod's service account", KUBECONFIG.meaning);
-    let stateful_set = name.and_then(|name| file.check(STATEFUL_SET, stateful_set(&name, kubeconfig, own?, cluster)));
+    let claim = file.optional(CLAIM, text(320), "none", "`NAMESPACE/NAME` of this server's PersistentVolumeClaim. The server annotates it, so that Argo CD does not delete it.");
+    let claim_path = claim.and_then(|name| file.check(CLAIM, object_path(Resource::v1("", "persistentvolumeclaims"), &name)));
+    let stateful_set = name.and_then(|name| file.check(STATEFUL_SET, stateful_set(&name, claim_path, kubeconfig, own?, cluster)));
     Kubernetes { attested_clusters, registrars, bundle_config_maps, bundle_sync_seconds, stateful_set }
 }
 
 fn stateful_set(
     name: &str,
+    claim_path: Option<String>,
     kubeconfig: Option<PathBuf>,
     own: &HostPort,
     cluster: &Cluster,
@@ -181,6 +187,7 @@ fn stateful_set(
     })?;
     Ok(StatefulSet {
         path,
+        claim_path,
         addresses,
         kubeconfig,
     })

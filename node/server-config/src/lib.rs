@@ -16,6 +16,7 @@
 //! | `lifetimes` | lifetimes that are too long for the authorities |
 //! | [`migrate`] | converts SPIRE's configuration |
 
+mod backup;
 mod built_in_attestors;
 mod checked;
 mod enrolment;
@@ -46,6 +47,7 @@ use chancery_config::spire::{Program, expand};
 use chancery_config::{ConfigFile, parse_toml, read_text};
 use chancery_plugin::{Kind, PluginConfig};
 
+pub use backup::Backup;
 pub use chancery_admission::ratelimit::settings::{RateLimit, RateRule};
 pub use chancery_config::{HostPort, Problem};
 pub use checked::{

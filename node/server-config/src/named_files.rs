@@ -8,9 +8,11 @@ use crate::schema::KEYS;
 
 /// Paths that no backup has: what the server writes, sockets, programs, the PIN, secrets for joining the
 /// cluster, and tokens that a platform renews. Keys in a list have only their last name.
-const LEFT_OUT: [&str; 15] = [
+const LEFT_OUT: [&str; 19] = [
     "api.admin_socket",
     "audit.directory",
+    "backup.directory",
+    "backup.key_file",
     "cluster.join_token_file",
     "cluster.secret_file",
     "data_dir",
@@ -20,7 +22,9 @@ const LEFT_OUT: [&str; 15] = [
     "log_file",
     "oidc.listen_socket_path",
     "plugin_cmd",
+    "recovery.audit_archive",
     "recovery.backup_file",
+    "recovery.recovery_key_file",
     "token_path",
     "upstream.parent.workload_api_socket",
     "upstream.vault.k8s_auth.token_path",

@@ -104,7 +104,8 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
         reserve: mib(file.or("storage.reserve_mib", integer(0, 1_048_576), "192",
             "Size in MiB of the file `reserve` in `data_dir`. The server deletes it at a start with less free space than this, and creates it again when there is space. Opening the store can need as much space as its write-ahead log, a little over 128 MiB at most. 0: no reserve.")),
     };
-    let audit = chancery_audit::Settings::read(file, data_dir.as_deref(), storage.min_free);
+    let margin = chancery_cluster::disk::Margin { min_free: storage.min_free, reserve: storage.reserve };
+    let audit = chancery_audit::Settings::read(file, data_dir.as_deref(), margin);
     let issuance = issuance(file);
     let agents = Agents {
         return_within: file.optional("agents.return_within", duration(Duration::ZERO, 365 * DAY), "agents cannot return",
@@ -120,6 +121,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     let keys = keys::read(file, data_dir.as_deref(), &plugins);
     let node_attestors = node_attestors::read(file);
     let kubernetes = kubernetes::read(file, trust_domain.as_ref(), peer_advertise.as_ref(), &cluster);
+    let backup = super::backup::read(file);
     let recovery = super::recovery::read(file, &cluster);
     let sign_in = chancery_sign_in::Settings::read(file);
     let mut upstream = upstream::read(file, keys.as_ref(), &plugins);
@@ -180,6 +182,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
         keys: keys?,
         node_attestors,
         kubernetes,
+        backup,
         recovery,
         upstream,
         isolated_parent,

@@ -4,6 +4,7 @@
 //! while this node waits for its peers or does not take part in consensus: that can last until an
 //! operator acts.
 
+use chancery_conditions::catalogue::server::CLUSTER_NOT_FOUNDED;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -117,6 +118,9 @@ impl Service<Request<Body>> for EarlyService {
             loop {
                 match this.stage(limit).await {
                     Stage::Serves(services) => return services(request).await,
+                    Stage::Forms(_) if is_status && let Some(status) = standing_by() => {
+                        return Ok(answer_status(status, request).await);
+                    }
                     Stage::Forms(progress) if is_status => {
                         return Ok(Status::unavailable(progress.sentence()).into_http());
                     }
@@ -134,6 +138,17 @@ impl Service<Request<Body>> for EarlyService {
             }
         })
     }
+}
+
+/// The status of a server that waits for a person's decision before it forms a cluster.
+fn standing_by() -> Option<StatusResponse> {
+    let mut conditions =
+        chancery_cluster::conditions::own(0, chancery_base::environment::now() * 1_000);
+    conditions.retain(|condition| condition.name == CLUSTER_NOT_FOUNDED.name);
+    (!conditions.is_empty()).then(|| StatusResponse {
+        conditions,
+        ..StatusResponse::default()
+    })
 }
 
 async fn answer_status(status: StatusResponse, request: Request<Body>) -> Response<Body> {

@@ -131,7 +131,7 @@ pub(super) fn spawn_rotations(
 }
 
 /// Prunes expired records, updates the ledger of SVID holders, renews the quotas of swarms,
-/// publishes checkpoints of the audit log, and updates the gauges.
+/// signs, publishes and copies audit logs, and updates the gauges.
 pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
     let Parts {
         config, cluster, ..
@@ -165,19 +165,58 @@ pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
         audit,
         cluster.state.clone(),
     ));
+    tasks.spawn(chancery_audit::sign_changes(parts.changes.clone()));
+    tasks.spawn(chancery_audit::keep_copies(parts.audit_reader.clone()));
     tasks.spawn(parts.health.clone().measure());
     tasks.spawn(parts.reports.clone().run());
     tasks.spawn(parts.settings.clone().compare());
     tasks.spawn(Arc::clone(&parts.settings.own).watch_files());
-    let backups = chancery_backup::Upkeep {
-        state: cluster.state.clone(),
-        channels: parts.settings.channels.clone(),
-        folder: chancery_backup::Folder::of(&config.data_dir),
-        is_packaged: config.api.admin_socket.as_os_str() == chancery_base::package::ADMIN_SOCKET,
-        status: Arc::clone(&parts.health.backup),
-    };
-    tasks.spawn(backups.run());
     tasks.spawn(super::own_files::watch_keys(config.clone()));
     #[cfg(target_env = "gnu")]
     tasks.spawn(super::heap::keep_trimmed());
+}
+
+/// Has a full backup written when one is due, and sends it to the object store with the admin log.
+pub(super) fn spawn_backups(parts: &Parts, tasks: &mut JoinSet<()>) -> anyhow::Result<()> {
+    let Parts {
+        config,
+        cluster,
+        node,
+        ..
+    } = parts;
+    let folder = chancery_backup::Folder::of(&config.data_dir);
+    let store = config
+        .backup
+        .store
+        .as_deref()
+        .map(str::parse)
+        .transpose()
+        .map_err(anyhow::Error::msg)?;
+    let is_packaged = config.api.admin_socket.as_os_str() == chancery_base::package::ADMIN_SOCKET
+        && config.kubernetes.stateful_set.is_none();
+    let writes_itself = config.backup.directory.is_some() || store.is_some() && !is_packaged;
+    let backups = chancery_backup::Upkeep {
+        state: cluster.state.clone(),
+        channels: parts.settings.channels.clone(),
+        folder: folder.clone(),
+        is_packaged,
+        write: writes_itself.then(|| {
+            crate::backup::own_backups(config.clone(), node.record.clone(), cluster.state.clone())
+        }),
+        store: store.clone(),
+        key_file: config.backup.key_file.clone(),
+        status: Arc::clone(&parts.health.backup),
+    };
+    tasks.spawn(backups.run());
+    if let Some(address) = store {
+        let sender = chancery_backup::Sender {
+            state: cluster.state.clone(),
+            folder,
+            audit_directory: config.audit.directory.clone(),
+            peer_key: node.record.peer_key.clone().into(),
+            address,
+        };
+        sender.start()?;
+    }
+    Ok(())
 }

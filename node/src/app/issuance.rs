@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use chancery_audit::Audit;
 use chancery_issuance::authority::{CaKeys, Intermediates, Issuer, ServerSvid};
 use chancery_issuance::composer::Composers;
 use chancery_issuance::ledger::Ledger;
@@ -39,6 +40,7 @@ impl Issuance {
         cluster: &Cluster,
         keys: &KeyBackend,
         plugins: &Plugins,
+        audit: Audit,
     ) -> anyhow::Result<Self> {
         let trust_domain = &config.trust_domain;
         let intermediates = Intermediates::new(
@@ -58,9 +60,14 @@ impl Issuance {
             trust_domain.clone(),
             server_svid.clone(),
         );
-        let ledger = Ledger::open(cluster.state.clone(), node.record.boot, &config.data_dir)
-            .map_err(anyhow::Error::msg)
-            .context("cannot open the ledger of holders")?;
+        let ledger = Ledger::open(
+            cluster.state.clone(),
+            node.record.boot,
+            &config.data_dir,
+            audit,
+        )
+        .map_err(anyhow::Error::msg)
+        .context("cannot open the ledger of holders")?;
         let tls = TlsState::new(trust_domain.clone(), config.admin_ids.iter().cloned());
         let registry = cluster.state.registry().clone();
         tls.refuse_protocols(Box::new(move |protocol| {

@@ -1,5 +1,7 @@
 //! How a new node joins a cluster: with the listed peers, or with a join token.
 
+use chancery_conditions::catalogue::server::CLUSTER_NOT_FOUNDED;
+use futures::FutureExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -53,6 +55,7 @@ impl Node {
         record.pins = formed.pins;
         record.save(&config.data_dir)?;
         tracing::info!(cluster = %record.cluster_id, node = record.node_id, founder = formed.founder, "member of the cluster");
+        CLUSTER_NOT_FOUNDED.clear("");
         admin_port.formed();
         // Formation has closed the port.
         let peer_port = TcpPort::bind(config.peer.address).context("[peer] address")?;
@@ -94,7 +97,16 @@ fn configured_ways(config: &Config) -> anyhow::Result<Ways> {
              [cluster] peers"
         );
     }
-    Ok(Ways { token, by_list })
+    let config = Arc::new(config.clone());
+    let obstacle = Box::new(move || {
+        let config = Arc::clone(&config);
+        async move { super::former_cluster::obstacle(&config).await }.boxed()
+    });
+    Ok(Ways {
+        token,
+        by_list,
+        obstacle,
+    })
 }
 
 fn read_token(path: &Path) -> anyhow::Result<NodeToken> {

@@ -1,12 +1,14 @@
 //! The leader's tasks in Kubernetes: registrars, the trust bundle in ConfigMaps, and removing members
-//! when the StatefulSet is scaled down.
+//! when the StatefulSet is scaled down. Each server also marks the claim of its volume.
 
 use std::time::Duration;
 
 use chancery_base::environment::Stopwatch;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::stateful_set::PodMembership;
-use chancery_conditions::catalogue::server::{BUNDLE_NOT_PUBLISHED, REPLICAS_NOT_FOLLOWED};
+use chancery_conditions::catalogue::server::{
+    BUNDLE_NOT_PUBLISHED, REPLICAS_NOT_FOLLOWED, VOLUME_NOT_PROTECTED,
+};
 use chancery_issuance::authority::Issuer;
 use chancery_kubernetes::ApiServer;
 use chancery_server_config::{BundleConfigMap, StatefulSet};
@@ -14,6 +16,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::former_cluster::{CLUSTER_ID, START_ANEW, TRUST_DOMAIN};
 use super::parts::Parts;
 
 /// How often the bundle in memory is compared with the published one.
@@ -22,6 +25,9 @@ const BUNDLE_INTERVAL: Duration = Duration::from_secs(1);
 const REPUBLISH_AFTER: Duration = Duration::from_secs(60);
 /// How often `spec.replicas` is read, and a failed request repeated.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The annotation of a claim whose CA keys need a passphrase.
+pub(crate) const SEALED_KEYS: &str = "chancery/sealed-keys";
 
 pub(super) fn spawn_kubernetes_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
     let config = parts.config.kubernetes.clone();
@@ -38,6 +44,14 @@ pub(super) fn spawn_kubernetes_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
             consensus()
                 .while_leader(move || publish_bundle(map.clone(), state.clone(), issuer.clone())),
         );
+    }
+    if let Some(set) = config.stateful_set.clone() {
+        let is_sealed = parts
+            .config
+            .keys
+            .files()
+            .is_some_and(|files| files.passphrase_file.is_some());
+        tasks.spawn(mark_claim(set, is_sealed));
     }
     if let Some((set, pods)) = config.stateful_set.zip(pod_membership(parts)) {
         tasks.spawn(consensus().while_leader(move || follow_replicas(set.clone(), pods.clone())));
@@ -60,6 +74,23 @@ pub(super) fn pod_membership(parts: &Parts) -> Option<PodMembership> {
     })
 }
 
+/// The template of a StatefulSet's claims cannot change, so the chart cannot annotate those of an existing release.
+async fn mark_claim(set: StatefulSet, is_sealed: bool) {
+    let Some(path) = set.claim_path else {
+        return;
+    };
+    let annotations = json!({"argocd.argoproj.io/sync-options": "Prune=false,Delete=false", SEALED_KEYS: is_sealed.to_string()});
+    let (api, patch) = (
+        ApiServer::new(set.kubeconfig),
+        json!({"metadata": {"annotations": annotations}}),
+    );
+    while let Err(error) = api.patch(&path, &patch).await {
+        VOLUME_NOT_PROTECTED.raise("", format!("cannot annotate {path}: {error}"));
+        sleep(POLL_INTERVAL).await;
+    }
+    VOLUME_NOT_PROTECTED.clear("");
+}
+
 async fn publish_bundle(map: BundleConfigMap, state: StateHandle, issuer: Issuer) {
     // The ConfigMaps of different Kubernetes clusters usually have the same path.
     let name = match &map.kubeconfig {
@@ -74,8 +105,13 @@ async fn publish_bundle(map: BundleConfigMap, state: StateHandle, issuer: Issuer
         let is_due = !pem.is_empty() && (pem != published || age.elapsed() > REPUBLISH_AFTER);
         // A leader that lost its quorum must not overwrite the bundle of its successor.
         if is_due && state.ensure_latest().await.is_ok() {
+            let cluster = state.local().cluster().clone();
+            let record = json!({CLUSTER_ID: cluster.id, TRUST_DOMAIN: cluster.trust_domain, START_ANEW: null});
             match api
-                .patch(&map.path, &json!({"data": {&map.key: pem}}))
+                .patch(
+                    &map.path,
+                    &json!({"metadata": {"annotations": record}, "data": {&map.key: pem}}),
+                )
                 .await
             {
                 Ok(()) => {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use chancery_api::chancery::audit::v1::audit_copies_server::AuditCopiesServer;
 use chancery_api::chancery::audit::v1::audit_peer_server::AuditPeerServer;
 use chancery_api::chancery::backup::v1::backup_peer_server::BackupPeerServer;
 use chancery_api::chancery::federation::v1::federation_leader_server::FederationLeaderServer;
@@ -97,6 +98,10 @@ fn services(parts: &Parts, peers: &PeerServer) -> Services {
         )
         .with(SwarmPeerServer::new(swarms).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .with(AuditPeerServer::new(audit))
+        .with(AuditCopiesServer::new(chancery_audit::CopiesService {
+            peers: peers.clone(),
+            reader: parts.audit_reader.clone(),
+        }))
         .with(SettingsPeerServer::new(
             chancery_settings_services::PeerService {
                 peers: peers.clone(),

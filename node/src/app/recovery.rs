@@ -3,22 +3,25 @@
 //! Afterwards the node belongs to another cluster, so the section never applies to it again. No
 //! other record is needed, and a crash leaves either the old state or the new one.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
+use chancery_backup::{Folder, RecoveryKey};
+use chancery_base::secret_file::SecretFile;
 use chancery_cluster::formation::{Next, Plan, Standby, stand_by};
 use chancery_cluster::progress::Progress;
-use chancery_commands::ReplayFlags;
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_server_config::{Config, Recovery};
 use chancery_transport::TcpPort;
 
 use super::admin_port::AdminPort;
 use super::data_dir::{LockedDataDir, set_aside_locked};
+use super::former_cluster::Former;
 use super::host::Host;
-use super::node::Node;
+use super::node::{Node, load_or_create_record};
 use super::signals::StopSignals;
-use crate::backup::{self, Renewed};
+use crate::backup::{self, Backup, Checked, Input, Options, Renewed};
 
 /// Who a new epoch records as its cause.
 const BY: &str = "[recovery] in the configuration";
@@ -37,12 +40,15 @@ pub(super) async fn replace_cluster(
     let Some(recovery) = &config.recovery else {
         return Ok(Some(peer_port));
     };
-    let record = IdentityRecord::load(&config.data_dir)?;
-    let Some(record) = record.filter(|record| record.node_id != 0) else {
-        return Ok(Some(peer_port));
-    };
     let cluster = &recovery.cluster_id;
-    if record.cluster_id != *cluster {
+    let member = IdentityRecord::load(&config.data_dir)?.filter(|record| record.node_id != 0);
+    let is_empty = member.is_none();
+    let record = match member {
+        Some(record) => record,
+        None if restores_on_empty_volume(config, recovery).await? => load_or_create_record(config)?,
+        None => return Ok(Some(peer_port)),
+    };
+    if record.cluster_id != *cluster && !is_empty {
         tracing::warn!(
             "[recovery] has no effect: it names cluster {cluster}, and this node belongs to cluster {}. If the \
              recovery is complete, remove the section",
@@ -56,6 +62,7 @@ pub(super) async fn replace_cluster(
         cluster_id: cluster.clone(),
         node: recovery.node.to_string(),
         peers: peers.map(ToString::to_string).collect(),
+        is_empty,
     };
     let state = format!("this node stands by for the recovery of cluster {cluster}");
     tracing::warn!(first_node = standby.node, "{state}");
@@ -74,7 +81,10 @@ pub(super) async fn replace_cluster(
     admin_port.formed();
     let kept_in = match next {
         Next::Begin => {
-            let renewed = begin(config, recovery, Arc::clone(lock)).context("[recovery]")?;
+            let options = Options::of_section(recovery, standby.peers.clone());
+            let renewed =
+                tokio::task::block_in_place(|| begin(config, recovery, &options, Arc::clone(lock)))
+                    .context("[recovery]")?;
             for line in renewed.replay.to_string().lines() {
                 tracing::warn!("[recovery] {}", line.trim_start_matches("warning: "));
             }
@@ -93,24 +103,53 @@ pub(super) async fn replace_cluster(
     Ok(Some(peer_port))
 }
 
+/// Whether a server without data is the one to restore a backup. The section may be left over from an earlier restore.
+async fn restores_on_empty_volume(config: &Config, recovery: &Recovery) -> anyhow::Result<bool> {
+    if recovery.node != config.peer.advertise || source(recovery).is_none() {
+        return Ok(false);
+    }
+    let former = Former::read(config)
+        .await
+        .context("[recovery]: cannot read the record of the former cluster")?;
+    Ok(former.is_none_or(|former| former.may_be(&recovery.cluster_id)))
+}
+
+fn source(recovery: &Recovery) -> Option<&Path> {
+    recovery
+        .backup_file
+        .as_deref()
+        .or(recovery.backup_address.as_deref().map(Path::new))
+}
+
 /// Makes this node the first one of the new cluster.
 fn begin(
     config: &Config,
     recovery: &Recovery,
+    options: &Options,
     lock: Arc<LockedDataDir>,
 ) -> anyhow::Result<Renewed> {
-    let flags = ReplayFlags {
-        audit_archive: recovery.audit_archive.clone(),
-        skip_replay: recovery.skip_replay,
+    let read_key = |file: &PathBuf| {
+        RecoveryKey::find(
+            &SecretFile::document(file, 64 << 10)
+                .may_be_open(true)
+                .read()?,
+        )
     };
-    if let Some(file) = &recovery.backup_file {
-        return Ok(backup::restore_over(
-            config,
-            lock,
-            file,
-            &flags,
-            BY.to_owned(),
-        )?);
+    let key_file = recovery.recovery_key_file.as_ref();
+    if let Some(source) = source(recovery) {
+        let wanted = backup::Wanted {
+            before_s: recovery.undo_from.map(|from| from.seconds()),
+            newer_key: None,
+        };
+        let backup = Backup::open(Input::File(source), &wanted, || {
+            read_key(key_file.context("a full backup needs recovery.recovery_key_file; the chart sets it from recovery.existingSecret")?)
+        })?;
+        for warning in &backup.warnings {
+            tracing::warn!("[recovery] {warning}");
+        }
+        let restore = backup.check_for_server(config, options)?;
+        keep_current_key(config, &restore.checked, Some(&backup))?;
+        return restore.run(config, lock, BY.to_owned());
     }
     let survivor = backup::Recovery::look_locked(config, lock)?;
     if let Some(why) = survivor.short().filter(|_| !recovery.short_store) {
@@ -119,5 +158,30 @@ fn begin(
              recovery.short_store to recover without it"
         );
     }
-    Ok(survivor.run(config, &flags, BY.to_owned())?)
+    let checked = survivor.check(
+        config,
+        options,
+        key_file.map(read_key).transpose()?.as_ref(),
+    )?;
+    keep_current_key(config, &checked, None)?;
+    Ok(survivor.run(config, checked, BY.to_owned())?)
+}
+
+/// Nobody can be asked for a new recovery key here. So after a replacement the cluster has none, and `status` says so.
+fn keep_current_key(
+    config: &Config,
+    checked: &Checked,
+    backup: Option<&Backup>,
+) -> anyhow::Result<()> {
+    let folder = Folder::of(&config.data_dir);
+    let opening = backup
+        .filter(|backup| !backup.is_key_replaced)
+        .and_then(|backup| backup.key.as_ref());
+    match folder.any_key().ok().flatten() {
+        Some(own) if checked.replay.has_replaced(&own.id()) => Ok(folder.remove_key()?),
+        None if let Some(key) = opening.filter(|key| !checked.replay.has_replaced(&key.id())) => {
+            folder.set_key(&key.writer_key("", 1))
+        }
+        _ => Ok(()),
+    }
 }

@@ -10,7 +10,7 @@ use chancery_transport::PeerKeyError;
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// A full backup where a backup of the state is expected.
-    #[error("{} is an encrypted full backup; check it with `chancery backup verify -file FILE -recoveryKeyFile FILE`, and restore it with `chancery init -restore FILE`", .0.display())]
+    #[error("{} is an encrypted full backup; check it with `chancery backup verify -file FILE -recoveryKeyFile FILE`", .0.display())]
     Encrypted(PathBuf),
     /// The file cannot be read.
     #[error("cannot read {}", path.display())]

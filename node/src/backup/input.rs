@@ -1,8 +1,7 @@
 //! Reads and checks a backup, from a file or from standard input.
 
-use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, Read, Seek as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::Path;
 
 use chancery_backup::archive::MAGIC;
@@ -60,26 +59,10 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// A file that can be read twice. Standard input is copied to a nameless file in `folder`.
-    pub(super) fn into_file(self, folder: &Path) -> Result<File, BackupError> {
-        let stdin = match self {
-            Self::File(path) => return open(path),
-            Self::Stdin(stdin) => stdin,
-        };
-        let path = folder.join("received");
-        let mut copy = || -> io::Result<File> {
-            let mut options = File::options();
-            options.read(true).write(true).create_new(true).mode(0o600);
-            let mut file = options.open(&path)?;
-            fs::remove_file(&path)?;
-            io::copy(&mut *stdin, &mut file)?;
-            file.rewind()?;
-            Ok(file)
-        };
-        copy().map_err(|source| BackupError::Step {
-            action: "cannot copy standard input to",
-            path: folder.to_owned(),
-            source,
+    pub(super) fn into_reader(self) -> Result<Box<dyn Read + 'a>, BackupError> {
+        Ok(match self {
+            Self::File(path) => Box::new(open(path)?),
+            Self::Stdin(stdin) => Box::new(stdin),
         })
     }
 }

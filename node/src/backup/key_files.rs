@@ -1,76 +1,112 @@
-//! Tries CA keys in files without touching their folder, which a server may have locked.
+//! CA keys in files, of a server or of a backup. They are opened in memory, so that no interruption leaves a copy.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use chancery_backup::Facts;
 use chancery_backup::archive::{Files, is_plain};
+use chancery_base::own_files::hand_over;
 use chancery_base::secret_file::SecretFile;
-use chancery_hsm::{DiskConfig, DiskSigner, KeyId, KeyRef, Signer as _};
+use chancery_hsm::disk::{OpenFile, open_files};
+use chancery_hsm::{DiskConfig, DiskSigner, KeyCopies as _};
 use chancery_raft_store::model::Authority;
 use chancery_server_config::DiskKeys;
-use tempfile::TempDir;
+use rustix::fs::{MemfdFlags, memfd_create};
 use zeroize::Zeroizing;
 
 const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// An authority of the backup with whose key in `disk` a signature succeeds.
-pub(crate) fn usable_authority<'a>(
-    disk: &DiskKeys,
-    facts: &'a Facts,
-    now: i64,
-) -> anyhow::Result<Option<&'a Authority>> {
-    let keys = private_folder()?;
-    for (name, bytes) in read_folder(&disk.directory)? {
-        write_private(&keys.path().join(name), &bytes)?;
+/// Private keys that could be opened.
+#[derive(Default)]
+pub(crate) struct OpenKeys(Vec<OpenFile>);
+
+impl OpenKeys {
+    pub(super) fn of_files<'a>(
+        files: impl Iterator<Item = &'a [u8]>,
+        passphrases: impl Iterator<Item = &'a [u8]>,
+    ) -> anyhow::Result<Self> {
+        let passphrases = passphrases
+            .map(MemoryFile::new)
+            .collect::<io::Result<Vec<_>>>()?;
+        let paths = Vec::from_iter(passphrases.iter().map(MemoryFile::path));
+        Ok(Self(
+            open_files(files, &paths).context("the CA keys cannot be opened")?,
+        ))
     }
-    let secrets = private_folder()?;
-    let copy = |name: &str, file: &Option<PathBuf>| -> anyhow::Result<_> {
-        let Some(file) = file else {
-            return Ok(None);
+
+    /// Does not lock the folder, which a server may use.
+    pub(crate) fn of_folder(disk: Option<&DiskKeys>) -> anyhow::Result<Self> {
+        let Some(disk) = disk else {
+            return Ok(Self::default());
         };
-        let copy = secrets.path().join(name);
-        write_private(&copy, &read_file(file)?)?;
-        Ok(Some(copy))
-    };
-    let config = DiskConfig {
-        directory: keys.path().to_owned(),
-        passphrase_file: copy("passphrase", &disk.passphrase_file)?,
-        previous_passphrase_file: copy("previous-passphrase", &disk.previous_passphrase_file)?,
-    };
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?
-        .block_on(async {
-            let signer = DiskSigner::open(config)
-                .await
-                .context("a copy of the CA keys cannot be opened")?;
-            for authority in facts.signing_authorities(now) {
-                let Ok(id) = KeyId::try_from(authority.key_id.as_slice()) else {
-                    continue;
-                };
-                let key = KeyRef {
-                    id,
-                    label: authority.key_label.clone(),
-                };
-                if let Ok(public) = signer.public_key(&key).await
-                    && public.spki_der == authority.public_key
-                {
-                    signer
-                        .sign(
-                            &key,
-                            public.key_type.algorithm(),
-                            b"chancery: a signature to check a backup",
-                        )
-                        .await?;
-                    return Ok(Some(authority));
-                }
+        let files = read_folder(&disk.directory)?;
+        let passphrases = [&disk.passphrase_file, &disk.previous_passphrase_file]
+            .into_iter()
+            .flatten();
+        let passphrases = passphrases
+            .map(|path| read_file(path))
+            .collect::<anyhow::Result<Vec<_>>>()?;
+        Self::of_files(
+            files.values().map(|bytes| &bytes[..]),
+            passphrases.iter().map(|bytes| &bytes[..]),
+        )
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn has(&self, authority: &Authority) -> bool {
+        self.0
+            .iter()
+            .any(|(file, _)| file.public.spki_der == authority.public_key)
+    }
+
+    /// Adds those that the folder lacks, sealed with its own passphrase.
+    pub(super) fn import(&self, disk: &DiskKeys) -> anyhow::Result<()> {
+        let config = DiskConfig {
+            directory: disk.directory.clone(),
+            passphrase_file: disk.passphrase_file.clone(),
+            previous_passphrase_file: disk.previous_passphrase_file.clone(),
+        };
+        super::block_on(async {
+            let signer = DiskSigner::open(config).await?;
+            for (file, pkcs8) in self.0.iter().filter(|(file, _)| !signer.has(&file.key)) {
+                signer.import(&file.key, &file.public, pkcs8).await?;
             }
-            Ok(None)
+            anyhow::Ok(())
         })
+        .context("cannot store the backup's CA keys")?;
+        Ok(hand_over(&disk.directory, |_| true)?)
+    }
+}
+
+/// A private file that is only in memory, and ends with this process.
+pub(crate) struct MemoryFile(File);
+
+impl MemoryFile {
+    pub(crate) fn new(bytes: &[u8]) -> io::Result<Self> {
+        Self::create(bytes, MemfdFlags::CLOEXEC)
+    }
+
+    /// Child processes find it at the same path.
+    pub(crate) fn for_children(bytes: &[u8]) -> io::Result<Self> {
+        Self::create(bytes, MemfdFlags::empty())
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
+    }
+
+    fn create(bytes: &[u8], flags: MemfdFlags) -> io::Result<Self> {
+        let mut file = File::from(memfd_create("chancery", flags)?);
+        file.set_permissions(fs::Permissions::from_mode(0o600))?;
+        file.write_all(bytes)?;
+        Ok(Self(file))
+    }
 }
 
 /// The complete files of a folder; none if it is missing.
@@ -96,15 +132,6 @@ pub(super) fn read_file(path: &Path) -> anyhow::Result<Zeroizing<Vec<u8>>> {
     Ok(SecretFile::document(path, FILE_BYTES_MAX)
         .may_be_open(true)
         .read()?)
-}
-
-/// In memory if possible.
-pub(crate) fn private_folder() -> io::Result<TempDir> {
-    let mut builder = tempfile::Builder::new();
-    builder.permissions(fs::Permissions::from_mode(0o700));
-    builder
-        .tempdir_in("/dev/shm")
-        .or_else(|_| builder.tempdir())
 }
 
 pub(super) fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {

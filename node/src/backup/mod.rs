@@ -1,38 +1,42 @@
-//! Restores a cluster from a backup, or recovers it from one surviving node, while no server runs
-//! on the data directory. `service::backup` creates backups.
+//! Writes full backups. Restores a cluster from a backup, or recovers it from one surviving node, while no server runs
+//! on the data directory.
 //!
-//! Both begin a new epoch of the cluster (see `raft-store`'s `epoch`), with another cluster id,
+//! A restore and a recovery both begin a new epoch of the cluster (see `raft-store`'s `epoch`), with another cluster id,
 //! node id and peer key. Nodes of the old epoch and nodes of the new one refuse each other's calls.
 //!
-//! Both apply the later locks, bans, suspensions and revocations that audit logs have (`replay`).
+//! Both pass the same `checks`, and apply the later changes that took access away, from audit logs (`replay`).
 //!
 //! The state in the data directory is replaced completely or not at all, even if the process
 //! crashes (`exchange`). The old state is kept. The same holds when a server migrates the state of an
 //! older version (`migration`).
 
+mod admin_logs;
+mod checks;
+mod contents;
 mod error;
 mod exchange;
-mod full;
+mod from_store;
 mod input;
 pub(crate) mod key_files;
 mod migration;
 mod recovery;
 mod replay;
+mod restore;
+pub(crate) mod roots;
 mod server_svids;
 mod undone;
+mod writing;
 
-use std::io::{BufReader, Seek as _};
+use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_backup::archive::Files;
-use chancery_backup::{Facts, Folder};
+use anyhow::Context as _;
+use chancery_backup::Folder;
 use chancery_base::environment::{Clock as _, SystemClock, uuid_v4};
 use chancery_cluster::formation::VERSION;
-use chancery_commands::ReplayFlags;
 use chancery_raft_store::Registry;
-use chancery_raft_store::epoch::{Begun, EpochParameters, Lifetimes, begin_from_backup};
+use chancery_raft_store::epoch::{Begun, EpochParameters, Lifetimes};
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::model::{EpochEnd, Member, PastEpoch};
 use chancery_raft_store::snapshot::Snapshots;
@@ -41,16 +45,18 @@ use chancery_server_config::{Config, Issuance};
 use chancery_telemetry::rfc3339;
 use chancery_transport::PeerKey;
 
+pub(crate) use self::checks::{Checked, Options, Purpose};
+pub(crate) use self::contents::Backup;
 pub use self::error::BackupError;
 pub use self::exchange::complete_exchange;
 use self::exchange::{DataDir, SNAPSHOTS, STORE, StagedState, step};
-pub(crate) use self::full::FullBackup;
+pub(crate) use self::from_store::Wanted;
 pub use self::input::{Depth, Input};
 pub(crate) use self::migration::{log_migration, migrate_older_state};
 pub use self::recovery::Recovery;
 pub use self::replay::ReplayReport;
-pub(crate) use self::replay::{NEW_ROOT, Replay};
-use crate::app::LockedDataDir;
+pub(crate) use self::restore::check_empty;
+pub(crate) use self::writing::{Writing, Written, own_backups};
 
 /// A data directory with a new epoch.
 #[derive(Clone, Debug)]
@@ -59,120 +65,30 @@ pub struct Renewed {
     pub begun: Begun,
     /// Folder with the old state, if there was one.
     pub aside: Option<PathBuf>,
-    /// Of the old state, with the later revocations.
-    pub facts: Facts,
     /// What was applied from audit logs, and what is undone.
     pub replay: ReplayReport,
 }
 
-/// Restores a backup into an empty data directory, as the first node of a new epoch. `by` is
-/// recorded.
-///
-/// # Errors
-/// [`BackupError`]; the directory is still empty.
-pub fn restore(
-    config: &Config,
-    input: Input<'_>,
-    flags: &ReplayFlags,
-    by: String,
-) -> Result<Renewed, BackupError> {
-    let data_dir = DataDir::lock(&config.data_dir)?;
-    if let Some(item) = data_dir.items()?.into_iter().next() {
-        return Err(BackupError::NotEmpty {
-            dir: config.data_dir.clone(),
-            item,
-        });
-    }
-    restore_into(config, &data_dir, input, flags, by, Extras::default())
+/// A file without a name.
+fn temporary_file() -> anyhow::Result<File> {
+    tempfile::tempfile().context("cannot create a temporary file; set TMPDIR")
 }
 
-/// Restores a backup in place of the state of a server that has locked the data directory.
-pub(crate) fn restore_over(
-    config: &Config,
-    lock: Arc<LockedDataDir>,
-    path: &Path,
-    flags: &ReplayFlags,
-    by: String,
-) -> Result<Renewed, BackupError> {
-    let data_dir = DataDir::locked(&config.data_dir, lock);
-    restore_into(
-        config,
-        &data_dir,
-        Input::File(path),
-        flags,
-        by,
-        Extras::default(),
-    )
+/// Only this user can open it.
+pub(crate) fn temporary_folder() -> anyhow::Result<tempfile::TempDir> {
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+    tempfile::Builder::new()
+        .permissions(private)
+        .tempdir()
+        .context("cannot create a temporary folder; set TMPDIR")
 }
 
-/// What only the restore of a full backup has.
-#[derive(Default)]
-struct Extras {
-    /// They become part of the new data directory.
-    files: Files,
-    lacks_shared_keys: bool,
-    /// The caller has read the audit logs already, for its checks.
-    replay: Option<Replay>,
-}
-
-fn restore_into(
-    config: &Config,
-    data_dir: &DataDir,
-    input: Input<'_>,
-    flags: &ReplayFlags,
-    by: String,
-    extras: Extras,
-) -> Result<Renewed, BackupError> {
-    let path = input.name();
-    let staged = data_dir.stage()?;
-    let mut file = input.into_file(staged.path())?;
-    let (survey, _) = input::survey(path, &mut file, Depth::Verify)?;
-    file.rewind().map_err(input::unreadable(path))?;
-    let facts = Facts::read(&file).map_err(BackupError::of_store("the backup"))?;
-    file.rewind().map_err(input::unreadable(path))?;
-    for (name, bytes) in &extras.files {
-        let path = staged.path().join(name);
-        key_files::write_private(&path, bytes).map_err(exchange::failed("cannot write", &path))?;
-    }
-    let origin = survey
-        .header
-        .origin
-        .as_ref()
-        .ok_or_else(|| BackupError::Snapshot(path.to_owned()))?;
-    let ours = config.trust_domain.as_str();
-    if origin.trust_domain != ours {
-        return Err(BackupError::TrustDomain {
-            path: path.to_owned(),
-            theirs: origin.trust_domain.clone(),
-            ours: ours.to_owned(),
-        });
-    }
-    let replay = match extras.replay {
-        Some(replay) => replay,
-        None => Replay::after_backup(config, flags, &survey, &facts)?,
-    };
-    let key = PeerKey::generate()?;
-    let mut beginning = beginning(
-        config,
-        &key,
-        EpochEnd::Restored,
-        Some(origin.created_at_ms),
-        by,
-    );
-    beginning.lacks_shared_keys = extras.lacks_shared_keys;
-    beginning.keeps_own_disk = extras.files.is_empty();
-    beginning.withdrawals = replay.withdrawals();
-    let begun = {
-        let (store, snapshots) = new_store(&staged)?;
-        begin_from_backup(
-            &store,
-            &snapshots,
-            BufReader::with_capacity(input::BUFFER_BYTES, file),
-            &beginning,
-        )
-        .map_err(BackupError::of_store("the new store"))?
-    };
-    install(data_dir, staged, begun, &key, replay)
+/// For callers that are not on a runtime.
+fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(work)
 }
 
 /// Creates store and snapshot folder of a new state.
@@ -188,6 +104,7 @@ fn new_store(staged: &StagedState) -> Result<(RocksStore, Snapshots), BackupErro
 fn beginning(
     config: &Config,
     key: &PeerKey,
+    checked: &Checked,
     end: EpochEnd,
     state_at_ms: Option<i64>,
     by: String,
@@ -217,9 +134,9 @@ fn beginning(
             ..Member::default()
         },
         founding_peers,
-        lacks_shared_keys: false,
+        keys: checked.keys.clone(),
         keeps_own_disk: true,
-        withdrawals: Vec::new(),
+        withdrawals: checked.withdrawals.clone(),
         lifetimes: lifetimes(&config.issuance),
     }
 }
@@ -240,7 +157,7 @@ fn install(
     staged: StagedState,
     begun: Begun,
     key: &PeerKey,
-    replay: Replay,
+    checked: &Checked,
 ) -> Result<Renewed, BackupError> {
     step();
     let record = IdentityRecord {
@@ -255,10 +172,13 @@ fn install(
         behind: false,
         diverged: false,
     };
-    let report = replay.report(&begun.withdrawal_results);
+    let report = checked.replay.report(&begun.withdrawal_results);
     report.save(staged.path())?;
     record.save(staged.path())?;
-    server_svids::keep(data_dir, &staged, &begun.past)?;
+    // With these, hosts would accept the server of a drill, and fetch its roots.
+    if checked.purpose == Purpose::Replace {
+        server_svids::keep(data_dir, &staged, &begun.past)?;
+    }
     if begun.past.end() == EpochEnd::Recovered {
         keep_parent_identity(&data_dir.dir, staged.path()).map_err(|error| {
             BackupError::DataDir(
@@ -273,7 +193,6 @@ fn install(
     Ok(Renewed {
         begun,
         aside,
-        facts: replay.facts,
         replay: report,
     })
 }

@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use chancery_audit::replay::Baseline;
 use chancery_backup::Facts;
-use chancery_commands::ReplayFlags;
-use chancery_raft_store::epoch::begin_from_replay;
+use chancery_raft_store::epoch::{Begun, begin_from_replay};
 use chancery_raft_store::high_water::{HighWater, HighWaterError, Owner, shortfall};
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::log;
@@ -21,8 +20,15 @@ use chancery_raft_store::types::LogId;
 use chancery_server_config::Config;
 use chancery_transport::PeerKey;
 
+use chancery_backup::RecoveryKey;
+
+use super::admin_logs::AdminLogs;
+use super::checks::{Candidate, Checked, Options};
+use super::exchange::StagedState;
 use super::exchange::{DataDir, SNAPSHOTS, STORE, step};
-use super::{BackupError, Renewed, Replay, beginning, install, new_store};
+use super::from_store;
+use super::key_files::OpenKeys;
+use super::{BackupError, Renewed, ReplayReport, beginning, install, new_store, roots};
 use crate::app::LockedDataDir;
 
 /// The surviving node, before it begins a new epoch of the cluster alone. Keeps its data directory
@@ -135,18 +141,34 @@ impl Recovery {
         self.record.node_id
     }
 
-    /// Begins the new epoch.
-    ///
-    /// # Errors
-    /// [`BackupError`]; the old state is unchanged.
-    pub fn run(
-        self,
+    /// Runs the checks that every restore has too.
+    pub(crate) fn check(
+        &self,
         config: &Config,
-        flags: &ReplayFlags,
-        by: String,
-    ) -> Result<Renewed, BackupError> {
-        let key = PeerKey::generate()?;
+        options: &Options,
+        key: Option<&RecoveryKey>,
+    ) -> anyhow::Result<Checked> {
         let survivor = &self.survivor;
+        let (mut logs, mut problem) = (AdminLogs::default(), None);
+        if let Some(address) = config
+            .backup
+            .store
+            .as_ref()
+            .filter(|_| !options.skip_replay)
+        {
+            let address = address
+                .parse()
+                .map_err(|why| anyhow::anyhow!("backup.store {why}"))?;
+            problem = super::block_on(from_store::later_logs(
+                &address,
+                &survivor.cluster.id,
+                survivor.last,
+                key,
+                &mut logs,
+            ))?;
+        }
+        let scratch = super::temporary_folder()?;
+        logs.write(scratch.path())?;
         let baseline = Baseline {
             cluster: &survivor.cluster,
             members: &survivor.members,
@@ -155,21 +177,60 @@ impl Recovery {
             last: survivor.last,
             at_ms: survivor.cluster.clock_ms,
         };
-        let mut later = Replay::read(config, flags, baseline, Facts::of_survivor(survivor))?;
-        let mut beginning = beginning(config, &key, EpochEnd::Recovered, None, by);
-        beginning.withdrawals = later.withdrawals();
+        let candidate = Candidate {
+            baseline,
+            facts: Facts::of_survivor(survivor),
+            logs: vec![scratch.path().to_owned()],
+            files: &[&OpenKeys::of_folder(config.keys.files())?],
+            in_token: &|authority| roots::in_token(config, authority),
+        };
+        let mut checked = candidate.check(config, options)?;
+        checked.replay.note(problem);
+        Ok(checked)
+    }
+
+    /// The report of [`Self::run`], without changing anything.
+    pub(crate) fn rehearse(
+        &self,
+        config: &Config,
+        mut checked: Checked,
+    ) -> Result<ReplayReport, BackupError> {
+        let (_, begun) = self.stage(config, &PeerKey::generate()?, &mut checked, String::new())?;
+        Ok(checked.replay.report(&begun.withdrawal_results))
+    }
+
+    /// Begins the new epoch. After an error, the old state is unchanged.
+    pub(crate) fn run(
+        self,
+        config: &Config,
+        mut checked: Checked,
+        by: String,
+    ) -> Result<Renewed, BackupError> {
+        let key = PeerKey::generate()?;
+        let (staged, begun) = self.stage(config, &key, &mut checked, by)?;
+        install(&self.data_dir, staged, begun, &key, &checked)
+    }
+
+    fn stage(
+        &self,
+        config: &Config,
+        key: &PeerKey,
+        checked: &mut Checked,
+        by: String,
+    ) -> Result<(StagedState, Begun), BackupError> {
+        let beginning = beginning(config, key, checked, EpochEnd::Recovered, None, by);
         let staged = self.data_dir.stage()?;
         let begun = {
             let (old, old_snapshots) = old_store(&config.data_dir)?;
             let (store, snapshots) = new_store(&staged)?;
             let store: Arc<dyn Store> = Arc::new(store);
-            later.uncertain = replay(&old, &old_snapshots, &store, &snapshots)
+            checked.replay.uncertain = replay(&old, &old_snapshots, &store, &snapshots)
                 .map_err(BackupError::of_store("the log cannot be applied"))?;
             step();
             begin_from_replay(&*store, &snapshots, &beginning)
                 .map_err(BackupError::of_store("the new store"))?
         };
-        install(&self.data_dir, staged, begun, &key, later)
+        Ok((staged, begun))
     }
 }
 

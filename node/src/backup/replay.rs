@@ -6,42 +6,42 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use chancery_audit::replay::{Baseline, LaterChanges};
-use chancery_audit_log::{PublicKey, SigningKey, Writer, find_directories};
+use chancery_audit_log::{PublicKey, SigningKey, Writer, copies, find_directories};
 use chancery_backup::Facts;
 use chancery_base::environment;
-use chancery_commands::ReplayFlags;
 use chancery_explain::shell_word;
-use chancery_raft_store::apply::{Withdrawal, WithdrawalResult};
+use chancery_raft_store::apply::{Object, Withdrawal, WithdrawalResult};
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::migrate::UncertainEntry;
 use chancery_raft_store::model::LockKind;
-use chancery_raft_store::snapshot::Survey;
 use chancery_server_config::Config;
 use chancery_telemetry::rfc3339;
 use chancery_transport::PeerKey;
 use serde::{Deserialize, Serialize};
 
-use super::{BackupError, exchange, input, key_files, undone};
+use super::{BackupError, Options, exchange, input, key_files, undone};
 
-/// What to do if the replay has left no root.
-pub(crate) const NEW_ROOT: &str = "The backup's CA was revoked or declared stolen later, so it cannot sign again. A backup from after \
-    that rotation avoids this. With this one, the server creates a new root: write the output of `chancery bundle show` to \
-    `trust_bundle_path` on each host, and let the hosts join again. See \"If the backup's root was revoked\" in \
-    docs/runbooks/back-up-and-restore.md.";
+/// What to do if the cluster gets new roots.
+const NEW_ROOT: &str = "It creates a new root: write the output of `chancery bundle show` to `trust_bundle_path` on each host, and \
+    let the hosts join again. See \"If no CA key is left\" in docs/runbooks/back-up-and-restore.md.";
+/// Most items of each list that are printed.
+const PRINTED_MAX: usize = 1_000;
 /// File in the data directory with the report, for the audit log.
 const REPORT_FILE: &str = "restored-from.replay";
 /// Most items of each list in the audit event.
 const LOGGED_MAX: usize = 100;
 
 /// The later changes, before they are applied.
-#[derive(Default)]
 pub(crate) struct Replay {
     later: LaterChanges,
     is_skipped: bool,
     /// Those of the state after the replay.
     pub(crate) facts: Facts,
     /// The state had an authority that could sign under its own root, and the replay leaves none.
-    pub(crate) leaves_no_root: bool,
+    pub(super) has_revoked_roots: bool,
+    pub(super) has_new_roots: bool,
+    /// Why the CA keys could not be tried.
+    pub(super) untried_keys: Option<String>,
     /// Of a recovery that has migrated an older state.
     pub(super) uncertain: Vec<UncertainEntry>,
 }
@@ -56,7 +56,10 @@ pub struct ReplayReport {
     periods_without_log: Vec<PeriodReport>,
     problems: Vec<String>,
     uncertain_log_entries: Vec<String>,
-    pub(crate) leaves_no_root: bool,
+    leaves_no_root: bool,
+    untried_keys: Option<String>,
+    lost: Vec<String>,
+    undone_on_request: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -66,34 +69,28 @@ struct PeriodReport {
 }
 
 impl Replay {
-    pub(crate) fn after_backup(
-        config: &Config,
-        flags: &ReplayFlags,
-        survey: &Survey,
-        facts: &Facts,
-    ) -> Result<Self, BackupError> {
-        let origin = survey.header.origin.as_ref();
-        let baseline = Baseline {
-            cluster: &survey.cluster,
-            members: &facts.members,
-            bundle_authorities: &facts.bundle_authorities,
-            applied: survey.applied.index,
-            last: survey.applied.index,
-            at_ms: origin
-                .filter(|origin| origin.stale_ms.is_none())
-                .map_or(survey.cluster.clock_ms, |origin| origin.created_at_ms),
-        };
-        Self::read(config, flags, baseline, facts.clone())
-    }
-
     /// Fails only for a wrong archive. A damaged log must not prevent a restore, so it is reported.
     pub(super) fn read(
         config: &Config,
-        flags: &ReplayFlags,
+        flags: &Options,
         baseline: Baseline<'_>,
         mut facts: Facts,
+        logs: &[PathBuf],
     ) -> Result<Self, BackupError> {
-        let mut directories = vec![config.audit.directory.clone()];
+        // Also the logs that `set-aside` has moved, and those of earlier restores. A new machine has none of these folders.
+        let mut folders = exchange::states(&config.data_dir).unwrap_or_default();
+        folders.extend(logs.iter().chain([&config.audit.directory]).cloned());
+        let mut directories = BTreeSet::from_iter(
+            folders
+                .iter()
+                .flat_map(|folder| find_directories(folder).unwrap_or_default()),
+        );
+        directories.insert(config.audit.directory.clone());
+        // They may have what a lost server logged while this one was behind.
+        let copies = directories
+            .iter()
+            .flat_map(|own| copies::directories(own).unwrap_or_default());
+        directories.extend(Vec::from_iter(copies));
         if let Some(archive) = &flags.audit_archive {
             let found = find_directories(archive).map_err(input::unreadable(archive))?;
             if found.is_empty() {
@@ -102,7 +99,12 @@ impl Replay {
             directories.extend(found);
         }
         let own_keys = own_audit_keys(&config.data_dir, baseline);
-        let mut later = LaterChanges::read(baseline, own_keys, &directories);
+        let mut later = LaterChanges::read(
+            baseline,
+            own_keys,
+            &Vec::from_iter(directories),
+            &flags.mistake,
+        );
         if flags.skip_replay {
             for change in &mut later.changes {
                 change.withdrawal = None;
@@ -122,14 +124,30 @@ impl Replay {
                 withdrawal.apply_to_authority(authority);
             }
         }
-        let leaves_no_root = had_root && facts.signing_authorities(now).next().is_none();
+        let has_revoked_roots = had_root && facts.signing_authorities(now).next().is_none();
         Ok(Self {
             later,
             is_skipped: flags.skip_replay,
             facts,
-            leaves_no_root,
+            has_revoked_roots,
+            has_new_roots: false,
+            untried_keys: None,
             uncertain: Vec::new(),
         })
+    }
+
+    pub(super) fn note(&mut self, problem: Option<String>) {
+        self.later.problems.extend(problem);
+    }
+
+    /// Whether the operator's period or actor matches any change.
+    pub(super) fn undoes_something(&self) -> bool {
+        self.later.changes.iter().any(|change| change.is_mistake)
+    }
+
+    /// Whether a server has replaced the recovery key with this ID.
+    pub(crate) fn has_replaced(&self, key_id: &str) -> bool {
+        self.later.replaced_recovery_keys.contains(key_id)
     }
 
     pub(super) fn withdrawals(&self) -> Vec<Withdrawal> {
@@ -142,8 +160,13 @@ impl Replay {
             .later
             .withdrawals()
             .zip(results)
-            .filter(|(_, result)| **result == WithdrawalResult::Applied)
-            .map(|(withdrawal, _)| describe(withdrawal))
+            .filter_map(|(withdrawal, result)| match (withdrawal, result) {
+                (_, WithdrawalResult::Unchanged) => None,
+                (Withdrawal::Narrow(bound), WithdrawalResult::Deleted) => {
+                    Some(describe(&Withdrawal::Delete(bound.object())))
+                }
+                _ => Some(describe(withdrawal)),
+            })
             .collect();
         applied.dedup();
         let mut remaining = results.iter().copied();
@@ -163,7 +186,10 @@ impl Replay {
             })),
             problems: self.later.problems.clone(),
             uncertain_log_entries: self.uncertain.iter().map(ToString::to_string).collect(),
-            leaves_no_root: self.leaves_no_root,
+            leaves_no_root: self.has_new_roots,
+            untried_keys: self.untried_keys.clone(),
+            lost: undone::lost(&changes),
+            undone_on_request: undone::mistakes(&self.later.changes),
         }
     }
 }
@@ -202,38 +228,34 @@ impl fmt::Display for ReplayReport {
         if self.skipped {
             writeln!(
                 f,
-                "warning: the replay was skipped, so no later lock, ban, suspension or revocation is in force."
+                "warning: the replay was skipped, so all access that was withdrawn after the backup is back."
             )?;
         } else if self.applied.is_empty() {
             writeln!(
                 f,
-                "No later lock, ban, suspension or revocation was applied."
-            )?;
-        } else {
-            writeln!(
-                f,
-                "Applied from the audit log:\n  {}",
-                self.applied.join("\n  ")
+                "No later lock, deletion or other withdrawal was applied."
             )?;
         }
+        list(f, "Applied from the audit log:", &self.applied)?;
+        list(f, "Undone as you have asked:", &self.undone_on_request)?;
         for problem in &self.problems {
             writeln!(f, "warning: audit log: {problem}")?;
         }
-        if !self.uncertain_log_entries.is_empty() {
-            writeln!(
-                f,
-                "warning: the last log entries were applied by this version's rules. Check these changes, and repeat or \
-                 undo them:\n  {}",
-                self.uncertain_log_entries.join("\n  ")
-            )?;
-        }
-        if !self.commands_to_repeat.is_empty() {
-            writeln!(
-                f,
-                "warning: these later changes are undone. Check them, and repeat those that you still want:\n  {}",
-                self.commands_to_repeat.join("\n  ")
-            )?;
-        }
+        list(
+            f,
+            "warning: the last log entries were applied by this version's rules. Check these changes, and repeat or undo them:",
+            &self.uncertain_log_entries,
+        )?;
+        list(
+            f,
+            "warning: these objects are newer than the restored state, and are lost. Create or invite them again:",
+            &self.lost,
+        )?;
+        list(
+            f,
+            "warning: these later changes are undone. Check them, and repeat those that you still want:",
+            &self.commands_to_repeat,
+        )?;
         for PeriodReport { from, to } in &self.periods_without_log {
             writeln!(
                 f,
@@ -243,12 +265,35 @@ impl fmt::Display for ReplayReport {
         }
         writeln!(
             f,
-            "If the cluster changed in that time, repeat its locks and revocations, or restore again with the logs of other nodes (-auditArchive)."
+            "If the cluster changed in that time, repeat its locks and deletions, or restore again with the logs of other nodes (-auditArchive)."
         )?;
+        if let Some(why) = &self.untried_keys {
+            writeln!(
+                f,
+                "warning: the CA keys were not checked, because {why}. Check `chancery status` after the start."
+            )?;
+        }
         if self.leaves_no_root {
             writeln!(f, "warning: hosts will not trust this server. {NEW_ROOT}")?;
         }
         Ok(())
+    }
+}
+
+fn list(f: &mut fmt::Formatter<'_>, title: &str, items: &[String]) -> fmt::Result {
+    if !items.is_empty() {
+        writeln!(
+            f,
+            "{title}\n  {}",
+            items[..items.len().min(PRINTED_MAX)].join("\n  ")
+        )?;
+    }
+    match items.len().saturating_sub(PRINTED_MAX) {
+        0 => Ok(()),
+        more => writeln!(
+            f,
+            "  and {more} more; after the restore, {REPORT_FILE} in the data directory has all"
+        ),
     }
 }
 
@@ -274,7 +319,15 @@ fn own_audit_keys(data_dir: &Path, baseline: Baseline<'_>) -> Vec<PublicKey> {
 
 /// What an earlier restore on this machine took from an archive is not in this machine's log.
 fn of_earlier_restores(data_dir: &Path, since_ms: i64, later: &LaterChanges) -> Option<String> {
-    let known: BTreeSet<_> = later.withdrawals().map(describe).collect();
+    let mut known: BTreeSet<_> = later.withdrawals().map(describe).collect();
+    known.extend(
+        later
+            .withdrawals()
+            .filter_map(|withdrawal| match withdrawal {
+                Withdrawal::Narrow(bound) => Some(describe(&Withdrawal::Delete(bound.object()))),
+                _ => None,
+            }),
+    );
     let is_later = |dir: &PathBuf| {
         dir.join(REPORT_FILE)
             .metadata()
@@ -298,6 +351,21 @@ fn of_earlier_restores(data_dir: &Path, since_ms: i64, later: &LaterChanges) -> 
 }
 
 fn describe(withdrawal: &Withdrawal) -> String {
+    let object = |object: &Object| {
+        let (kind, name) = match object {
+            Object::Entry(id) => ("entry".to_owned(), id),
+            Object::Binding(role) => (
+                format!("the role {} of", role.role().as_str()),
+                &role.subject,
+            ),
+            Object::Department(name) => ("department".to_owned(), name),
+            Object::Swarm(name) => ("swarm".to_owned(), name),
+            Object::FederatedBundle(name) => ("the bundle of".to_owned(), name),
+            Object::Relationship(name) => ("the federation with".to_owned(), name),
+            Object::HostGroup(path) => ("the host group".to_owned(), path),
+        };
+        format!("{kind} {}", shell_word(name))
+    };
     let (action, name) = match withdrawal {
         Withdrawal::Lock(lock) if lock.kind() == LockKind::Rekey => ("rekeyed", &lock.target),
         Withdrawal::Lock(lock) => ("locked", &lock.target),
@@ -306,7 +374,11 @@ fn describe(withdrawal: &Withdrawal) -> String {
         }
         Withdrawal::Unlock(lock) => ("unlocked", &lock.target),
         Withdrawal::Ban(agent) => ("banned", &agent.path),
-        Withdrawal::Evict(agent) => ("evicted", &agent.path),
+        Withdrawal::Evict { path, .. } => ("evicted", path),
+        Withdrawal::Delete(deleted) => return format!("deleted {}", object(deleted)),
+        Withdrawal::Narrow(bound) => return format!("narrowed {}", object(&bound.object())),
+        Withdrawal::RevokeInSwarm { path, .. } => ("revoked", path),
+        Withdrawal::EndRevocation(path) => ("withdrew the revocation of", path),
         Withdrawal::Suspend(department) => ("suspended", &department.name),
         Withdrawal::Resume(department) => ("resumed", &department.name),
         Withdrawal::MarkCompromised(authority) => {

@@ -1,4 +1,5 @@
-//! The later changes that a restore has not applied, as commands that repeat them or show what to compare.
+//! The later changes that a restore has not applied: the lost objects, and commands that repeat the other changes or show
+//! what to compare.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,10 +22,15 @@ const NOT_COMPARED: [&str; 6] = [
 /// A change, and its result if the restore has tried to apply it.
 pub(super) type Replayed<'a> = (&'a LaterChange, Option<WithdrawalResult>);
 
-/// In the order of each object's last change.
-pub(super) fn commands(changes: &[Replayed<'_>]) -> Vec<String> {
+/// For each object, the position of its last change, whether its events are verified, and their summary. Agents sort
+/// before their locks.
+fn histories(changes: &[Replayed<'_>]) -> Vec<(usize, bool, ObjectHistory)> {
     let mut by_object = BTreeMap::<_, (usize, Vec<_>)>::new();
-    for (position, (change, result)) in changes.iter().enumerate() {
+    for (position, (change, result)) in changes
+        .iter()
+        .enumerate()
+        .filter(|(_, (change, _))| !change.is_mistake)
+    {
         let event = change.event();
         let fields: &[&str] = match event.object.as_str() {
             "role_binding" => &["role", "department"],
@@ -34,19 +40,84 @@ pub(super) fn commands(changes: &[Replayed<'_>]) -> Vec<String> {
         };
         let variant = Vec::from_iter(fields.iter().map(|field| event.values()[field].to_string()));
         // An event that anybody could have written must not hide a verified one.
-        let key = (event.object, event.name, variant, change.is_verified);
+        let key = (event.object, event.name, variant, change.is_verified());
         let (last, history) = by_object.entry(key).or_default();
         *last = position;
         history.push((*change, *result));
     }
+    let summary = |((.., is_verified), (position, history)): ((_, _, _, bool), (usize, Vec<_>))| {
+        Some((position, is_verified, ObjectHistory::of(&history)?))
+    };
+    by_object.into_iter().filter_map(summary).collect()
+}
+
+/// The objects that the former cluster had last, and that the restored state lacks.
+pub(super) fn lost(changes: &[Replayed<'_>]) -> Vec<String> {
+    let mut lost = Vec::new();
+    for (_, is_verified, history) in histories(changes) {
+        let (event, note) = (
+            &history.last,
+            if is_verified { "" } else { "  # not verified" },
+        );
+        if !history.restored.is_null() || event.after.is_null() {
+            continue;
+        }
+        let text = |field: &str| shell_word(event.after[field].as_str().unwrap_or_default());
+        let name = shell_word(&event.name);
+        let line = match event.object.as_str() {
+            "entry"
+                if event.after["selectors"][0]
+                    .as_str()
+                    .is_some_and(|one| one.starts_with("spiffe_id:")) =>
+            {
+                format!("host name {}", text("spiffe_id"))
+            }
+            "entry" => format!(
+                "entry {name} for {} below {}",
+                text("spiffe_id"),
+                text("parent_id")
+            ),
+            "agent" if event.after["banned"] != true => format!("agent {name}"),
+            "role_binding" => format!("role {} of {name}", text("role")),
+            "authority" if event.after["status"] != "revoked" => {
+                format!("{} authority {name}", text("kind"))
+            }
+            kind @ ("department" | "swarm" | "federation" | "federated_bundle") => {
+                format!("{} {name}", kind.replace('_', " "))
+            }
+            _ => continue,
+        };
+        lost.push(format!("{line}{note}"));
+    }
+    lost
+}
+
+/// The changes that the operator wanted undone.
+pub(super) fn mistakes(changes: &[LaterChange]) -> Vec<String> {
+    let describe = |event: ChangeEvent| {
+        let action = match (event.before.is_null(), event.after.is_null()) {
+            (true, _) => "created",
+            (_, true) => "deleted",
+            _ => "updated",
+        };
+        let [actor, object, name] =
+            [&event.actor, &event.object, &event.name].map(|text| shell_word(text));
+        format!("{} {actor} {action} {object} {name}", event.time())
+    };
+    changes
+        .iter()
+        .filter(|change| change.is_mistake)
+        .map(|change| describe(change.event()))
+        .collect()
+}
+
+/// In the order of each object's last change.
+pub(super) fn commands(changes: &[Replayed<'_>]) -> Vec<String> {
     let mut commands = Vec::new();
     let mut new_agents = BTreeSet::new();
-    // Agents sort before their locks.
-    for ((.., is_verified), (position, history)) in by_object {
+    for (position, is_verified, history) in histories(changes) {
         let note = if is_verified { "" } else { "  # not verified" };
-        let Some(history) = ObjectHistory::of(&history) else {
-            continue;
-        };
+
         if history.last.object == "agent" && history.restored.is_null() {
             new_agents.insert(history.last.name.clone());
         }
@@ -82,11 +153,12 @@ impl ObjectHistory {
         };
         for (change, result) in changes {
             let event = change.event();
-            if event.after.is_null() && *result == Some(WithdrawalResult::Applied) {
+            let is_applied = *result == Some(WithdrawalResult::Applied);
+            if *result == Some(WithdrawalResult::Deleted) || is_applied && event.after.is_null() {
                 history.restored = Value::Null;
-            } else if event.actor != Actor::AUTOMATIC {
+            } else if event.actor != Actor::AUTOMATIC && !is_applied {
                 history.has_actor = true;
-                history.is_deletion_undone |= event.after.is_null();
+                history.is_deletion_undone |= event.after.is_null() && result.is_none();
             }
         }
         Some(history)
@@ -154,7 +226,7 @@ impl ObjectHistory {
             // Its old SVID is valid again, also if another one has replaced it.
             "agent" => format!("agent evict -spiffeID {name}"),
             _ if !self.last.after.is_null() => return None,
-            "entry" if self.last.command != "delete_agent" => {
+            "entry" if !self.last.is_side_effect() => {
                 format!("entry delete -entryID {name}")
             }
             "department" => format!("department show {name}  # its deletion is undone"),

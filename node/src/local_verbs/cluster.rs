@@ -54,6 +54,9 @@ pub(super) fn load_config(
     expand_env: bool,
     host: &Host<'_>,
 ) -> anyhow::Result<Config> {
-    let variable = expand_env.then_some(host.variable);
+    // So that commands work in the chart's pods as they are typed elsewhere.
+    let is_in_pod = (host.variable)("POD_NAME").is_some()
+        && chancery_config::read_text(file).is_ok_and(|text| text.contains("${POD_NAME}"));
+    let variable = (expand_env || is_in_pod).then_some(host.variable);
     Ok(Config::load_with(file, &Overrides::default(), variable)?)
 }

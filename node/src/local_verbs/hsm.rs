@@ -12,7 +12,8 @@ use chancery_hsm::pkcs11::{InitOutcome, Pace, init_token, pace};
 use chancery_hsm::{KeyId, KeyRef, KeyType, Pkcs11Config, SignerError};
 use chancery_server_config::{Config, Keys};
 
-pub(super) use self::check::{check, second_process};
+pub(super) use self::check::check;
+pub(crate) use self::check::second_process;
 
 pub(super) fn init(verb: &HsmInit, host: &mut Host<'_>) -> anyhow::Result<()> {
     let (token, _) = configured(&verb.config)?;

@@ -17,6 +17,8 @@ mod tests;
 use chancery_admin_client::Host;
 use chancery_commands::LocalVerb;
 
+pub(crate) use self::hsm::second_process;
+
 /// Carries out one verb.
 ///
 /// # Errors

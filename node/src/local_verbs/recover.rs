@@ -1,5 +1,6 @@
 //! `cluster recover`: makes a new cluster from the one node that is left.
 
+use chancery_backup::Folder;
 use std::fmt::Write as _;
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
@@ -12,9 +13,10 @@ use chancery_raft_store::migrate;
 use chancery_server_config::Config;
 
 use super::backup::print_renewed;
+use super::backup::recovery_key::{self, AfterRestore};
 use super::cluster::load_config;
 use super::operator;
-use crate::backup::{BackupError, Recovery};
+use crate::backup::{BackupError, Options, Recovery};
 
 /// Longest wait for a connection to another member's peer port.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
@@ -24,7 +26,25 @@ pub(super) fn run(verb: &ClusterRecover, host: &mut Host<'_>) -> anyhow::Result<
     let recovery = Recovery::look(&config)?;
     // On standard error, so that a user sees it also when a program reads the result.
     host.err(&plan(&recovery, &config, host.now_unix_s))?;
+    let file = verb.recovery_key_file.as_ref();
+    let key = file
+        .map(|file| recovery_key::read(Some(file)))
+        .transpose()?;
+    let checked = recovery.check(
+        &config,
+        &Options::of_flags(&verb.restore, host.now_unix_s),
+        key.as_ref(),
+    )?;
+    let folder = Folder::of(&config.data_dir);
+    let key = AfterRestore {
+        own: folder.any_key().ok().flatten(),
+        backup: None,
+        checked: &checked,
+        flags: &verb.restore,
+    };
+    let key = key.choose(verb.yes, &mut |text| Ok(host.err(text)?))?;
     if !verb.yes {
+        host.err(&recovery.rehearse(&config, checked)?.to_string())?;
         bail!("nothing was changed: repeat with -yes to recover from this node alone");
     }
     if let Some(short) = recovery.short().filter(|_| !verb.short_store) {
@@ -33,7 +53,8 @@ pub(super) fn run(verb: &ClusterRecover, host: &mut Host<'_>) -> anyhow::Result<
         }
         .into());
     }
-    let renewed = recovery.run(&config, &verb.replay, operator(host))?;
+    key.map(|key| folder.set_key(&key)).transpose()?;
+    let renewed = recovery.run(&config, checked, operator(host))?;
     print_renewed(&renewed, &config, verb.output, host)
 }
 
@@ -85,8 +106,8 @@ fn plan(recovery: &Recovery, config: &Config, now_unix_s: i64) -> String {
     }
     page.push_str(
         "- LOST: all writes that the other nodes acknowledged and this node did not receive, including bans and \
-         deletions. This node cannot detect whether there are any. With -auditArchive, it applies the locks, bans, \
-         suspensions and revocations in their audit logs.\n",
+         deletions. This node cannot detect whether there are any. With -auditArchive, it applies those that \
+         their audit logs have.\n",
     );
     for member in &others {
         let _ = writeln!(
@@ -97,7 +118,7 @@ fn plan(recovery: &Recovery, config: &Config, now_unix_s: i64) -> String {
         if answers(&member.peer_address) {
             let _ = writeln!(
                 page,
-                "  WARNING: something answers at {}: if it is that node, the cluster may still have a majority; start \
+                "  WARNING: something answers at {}: if it is that node, it may have newer data, or form a majority with this one; start \
                  the nodes and run chancery cluster status instead.",
                 member.peer_address
             );

@@ -56,6 +56,7 @@ pub struct LocalCaller {
     uid: u32,
     gid: u32,
     pid: Option<i32>,
+    login_uid: Option<u32>,
 }
 
 /// A TLS client without a certificate.
@@ -91,7 +92,18 @@ impl Eq for Verified {}
 
 impl LocalCaller {
     pub(crate) fn new(uid: u32, gid: u32, pid: Option<i32>) -> Self {
-        Self { uid, gid, pid }
+        Self {
+            uid,
+            gid,
+            pid,
+            login_uid: pid.and_then(login_uid),
+        }
+    }
+
+    /// The user who logged in to the session of the process, which `sudo` and `su` do not change. `None` for a
+    /// service, and if this process cannot see the other one.
+    pub fn login_uid(&self) -> Option<u32> {
+        self.login_uid
     }
 
     /// Process ID at the time of connecting, if the system provides it.
@@ -249,6 +261,13 @@ impl Caller {
             Self::Key(_) => "key",
         }
     }
+}
+
+fn login_uid(pid: i32) -> Option<u32> {
+    /// What the kernel reports for a process without a login.
+    const UNSET: u32 = u32::MAX;
+    let text = std::fs::read_to_string(format!("/proc/{pid}/loginuid")).ok()?;
+    text.trim().parse().ok().filter(|uid| *uid != UNSET)
 }
 
 /// Callers for the tests of other crates.

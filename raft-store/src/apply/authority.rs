@@ -91,7 +91,7 @@ pub(super) fn prepare(txn: &mut Txn<'_>, draft: &Authority, intent: KeyIntent) -
                 earlier.set_status(AuthorityStatus::Old);
                 earlier.activated_at = Some(txn.now());
             } else {
-                earlier.set_status(AuthorityStatus::Revoked);
+                earlier.give_up();
             }
             txn.put_authority(&earlier);
         }

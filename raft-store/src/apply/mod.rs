@@ -26,6 +26,7 @@ mod ledger;
 mod lock;
 mod login;
 pub mod member;
+mod narrowing;
 mod origin;
 mod returns;
 mod revocation;
@@ -46,7 +47,8 @@ pub use self::agent::{
 };
 pub(crate) use self::authority::retire_of_removed;
 use self::confine::Confinement;
-pub use self::withdrawal::{Withdrawal, WithdrawalResult};
+pub use self::narrowing::Bound;
+pub use self::withdrawal::{Object, Withdrawal, WithdrawalResult};
 use crate::command::{
     Actor, Command, FEATURE_LEVEL, OLDEST_LEVEL, Outcome, Principal, Proposal, Refusal,
 };
@@ -185,6 +187,7 @@ pub fn apply(
         }
     };
 
+    withdrawal::count(&mut txn, proposal.actor.as_ref(), command)?;
     let is_set = matches!(command, Command::SetClock(_) | Command::UndoClockJump(_))
         && outcome.refusal() == Refusal::None;
     // `Found` writes the cluster's record anew.

@@ -60,6 +60,24 @@ pub(super) fn revoke(txn: &mut Txn<'_>, command: &RevokeInSwarm) -> Ruling {
     Ok(Ok(covered.outcome(txn, Some(revocation))))
 }
 
+/// Repeats a revocation in a restored state, which may lack the swarm.
+pub(super) fn repeat(txn: &mut Txn<'_>, path: &str, at: i64, until: i64) -> Result<(), StoreError> {
+    let user_of = path
+        .rsplit_once('/')
+        .filter(|(_, last)| is_user(last))
+        .map(|(prefix, _)| prefix);
+    if let Some(swarm) = txn
+        .swarms()?
+        .iter()
+        .find(|swarm| Some(swarm.prefix.as_str()) == user_of)
+    {
+        let mut quota = txn.swarm_quota(&swarm.name)?;
+        quota.revoke_user(path, at);
+        txn.put_swarm_quota(&swarm.name, &quota);
+    }
+    add(txn, path, until.saturating_sub(Revocation::MARGIN), "").map(drop)
+}
+
 /// A revoked swarm mints again, also if the revocation of its prefix has ended.
 pub(super) fn withdraw(txn: &mut Txn<'_>, command: &WithdrawRevocation) -> Ruling {
     let (swarms, mut was_user) = (txn.swarms()?, false);

@@ -66,6 +66,12 @@ pub(super) fn begin(txn: &mut Txn<'_>, command: &BeginRotation) -> Ruling {
         Some(earlier) if earlier.is_after_theft() && !has_withdrawn(txn, &earlier)? => {
             return Ok(Err(Refusal::Conflict));
         }
+        // A person watches the earlier one. The leader reaches the new goals without a record.
+        Some(earlier) if earlier.actor.is_some() && command.actor.is_none() => {
+            let rotation = new(txn, command)?;
+            select(txn, rotation)?;
+            earlier
+        }
         _ => {
             let rotation = new(txn, command)?;
             select(txn, rotation)?

@@ -79,7 +79,7 @@ pub(super) fn retire(txn: &mut Txn<'_>, command: &RetireAuthorities) -> Ruling {
         match authority.status() {
             AuthorityStatus::Active => authority.set_status(AuthorityStatus::Old),
             AuthorityStatus::Prepared => {
-                authority.set_status(AuthorityStatus::Revoked);
+                authority.give_up();
                 left_bundle = true;
             }
             _ => continue,

@@ -1,16 +1,20 @@
-//! Locks, bans, suspensions and revocations that a restore applies to the state of an older backup.
+//! The changes that took access away, as a restore applies them to the state of an older backup.
 //!
 //! The cluster has authorized each of them already, so no rights or limits are checked again. They never
 //! enter the Raft log: the first node of the new cluster applies them before it starts.
 
-use super::{agent, department, lock};
-use crate::command::{AgentPath, AuthorityName, DepartmentName, ImportBan};
-use crate::model::{Authority, AuthorityKind, AuthorityStatus, Lock};
+use super::narrowing::Bound;
+use super::{agent, department, federation, host, lock, revocation};
+use crate::command::{
+    Actor, AgentPath, AuthorityName, Command, DeleteFederatedBundles, DeleteMode, DeleteSwarm,
+    DepartmentName, ImportBan, WithdrawRevocation,
+};
+use crate::model::{Authority, AuthorityKind, AuthorityStatus, Binding, Lock};
 use crate::store::StoreError;
-use crate::view::Txn;
+use crate::view::{Table, Txn};
 
-/// A change that stops a credential, or the lift of such a change.
-#[derive(Clone, Debug, PartialEq)]
+/// A change that takes access away, or the lift of such a change.
+#[derive(Clone, Debug)]
 pub enum Withdrawal {
     /// A lock or a rekey.
     Lock(Lock),
@@ -18,9 +22,28 @@ pub enum Withdrawal {
     Unlock(Lock),
     /// Also for an agent that the state does not have, because it could attest again.
     Ban(ImportBan),
-    /// Applies only to a banned or locked agent, whose stolen SVID would otherwise work again after the lift.
-    /// Other evictions may be the accident that the restore is meant to undo.
-    Evict(AgentPath),
+    /// Evicts an agent.
+    Evict {
+        /// Its path.
+        path: String,
+        /// It was banned, and may attest again now. Without this, a banned agent stays.
+        lifts_ban: bool,
+    },
+    /// Deletes an object.
+    Delete(Object),
+    /// Takes away what an object allows beyond its later values.
+    Narrow(Bound),
+    /// Revokes the identities of a swarm below a path.
+    RevokeInSwarm {
+        /// The path.
+        path: String,
+        /// Unix second of the revocation.
+        at: i64,
+        /// See [`crate::model::Revocation::until`].
+        until: i64,
+    },
+    /// Withdraws the revocation of this path.
+    EndRevocation(String),
     /// Suspends a department.
     Suspend(DepartmentName),
     /// Ends a suspension.
@@ -33,11 +56,32 @@ pub enum Withdrawal {
     RemoveFromBundle(AuthorityName),
 }
 
+/// An object that gives access.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Object {
+    /// By its ID.
+    Entry(String),
+    /// A role of a subject.
+    Binding(Binding),
+    /// By its name.
+    Department(String),
+    /// By its name.
+    Swarm(String),
+    /// By its trust domain.
+    FederatedBundle(String),
+    /// By its trust domain.
+    Relationship(String),
+    /// By the path of its name.
+    HostGroup(String),
+}
+
 /// The result of applying a [`Withdrawal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WithdrawalResult {
     /// It has changed the state.
     Applied,
+    /// It has deleted the object, which has become another one since.
+    Deleted,
     /// The state has nothing that it applies to.
     Unchanged,
 }
@@ -45,7 +89,16 @@ pub enum WithdrawalResult {
 impl Withdrawal {
     /// Whether it can allow something that was refused.
     pub fn is_lift(&self) -> bool {
-        matches!(self, Self::Unlock(_) | Self::Evict(_) | Self::Resume(_))
+        matches!(
+            self,
+            Self::Unlock(_)
+                | Self::Evict {
+                    lifts_ban: true,
+                    ..
+                }
+                | Self::Resume(_)
+                | Self::EndRevocation(_)
+        )
     }
 
     /// Changes an authority as a restore does, so that a caller can look for a usable root beforehand.
@@ -67,7 +120,8 @@ impl Withdrawal {
     }
 
     /// Refusals are ignored: they mean that the object is newer than the state.
-    pub(crate) fn apply(&self, txn: &mut Txn<'_>) -> Result<(), StoreError> {
+    pub(crate) fn apply(&self, txn: &mut Txn<'_>) -> Result<WithdrawalResult, StoreError> {
+        let mut result = WithdrawalResult::Applied;
         match self {
             Self::Lock(lock) => set_lock(txn, lock.clone())?,
             Self::Unlock(lifted) => {
@@ -79,14 +133,24 @@ impl Withdrawal {
             Self::Ban(ban) => {
                 let _ = agent::import_ban(txn, ban)?;
             }
-            Self::Evict(name) => {
+            Self::Evict { path, lifts_ban } => {
                 if txn
-                    .agent(&name.path)?
-                    .is_some_and(|agent| agent.is_banned())
+                    .agent(path)?
+                    .is_some_and(|agent| *lifts_ban || !agent.is_banned_for_good())
                 {
-                    let _ = agent::delete(txn, name)?;
-                    txn.update_sets()?;
+                    let _ = agent::delete(txn, &AgentPath { path: path.clone() })?;
                 }
+            }
+            Self::Delete(object) => object.delete(txn)?,
+            Self::Narrow(bound) => {
+                if !bound.narrow(txn)? {
+                    bound.object().delete(txn)?;
+                    result = WithdrawalResult::Deleted;
+                }
+            }
+            Self::RevokeInSwarm { path, at, until } => revocation::repeat(txn, path, *at, *until)?,
+            Self::EndRevocation(path) => {
+                let _ = revocation::withdraw(txn, &WithdrawRevocation { path: path.clone() })?;
             }
             Self::Suspend(name) | Self::Resume(name) => {
                 let _ = department::suspend(txn, name, !self.is_lift())?;
@@ -102,7 +166,9 @@ impl Withdrawal {
                 self.change_authorities(txn, name)?;
             }
         }
-        Ok(())
+        txn.update_sets()?;
+        host::remember_entries(txn)?;
+        Ok(result)
     }
 
     fn change_authorities(
@@ -120,6 +186,108 @@ impl Withdrawal {
         }
         Ok(())
     }
+}
+
+impl Object {
+    fn delete(&self, txn: &mut Txn<'_>) -> Result<(), StoreError> {
+        match self {
+            Self::Entry(id) => {
+                if let Some(entry) = txn.entry(id)? {
+                    txn.remove_entry(&entry);
+                }
+            }
+            Self::Binding(binding) => {
+                if txn.bindings_of(&binding.subject)?.contains(binding) {
+                    txn.remove_binding(binding);
+                }
+            }
+            // It cannot be deleted while it has entries or hosts, such as those that the cluster has pruned since.
+            Self::Department(name) => {
+                let name = DepartmentName { name: name.clone() };
+                let _ = department::suspend(txn, &name, true)?;
+                let _ = department::delete(txn, &name)?;
+            }
+            Self::Swarm(name) => {
+                let _ = revocation::delete_swarm(txn, &DeleteSwarm { name: name.clone() })?;
+            }
+            Self::FederatedBundle(name) => {
+                let command = DeleteFederatedBundles {
+                    trust_domains: vec![name.clone()],
+                    mode: DeleteMode::Dissociate.into(),
+                };
+                while federation::delete_bundles(txn, &command)?
+                    .is_ok_and(|outcome| outcome.federated_bundles.iter().any(|result| result.more))
+                {
+                }
+            }
+            Self::Relationship(name) => {
+                if txn.relationship(name)?.is_some() {
+                    txn.remove_relationship(name);
+                }
+            }
+            Self::HostGroup(path) => {
+                if txn
+                    .host_groups(path)?
+                    .iter()
+                    .any(|group| group.path == *path)
+                {
+                    txn.set_host_group(path, false);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Counts a command by which a person may have taken access away. Locks and authorities need no count, because a
+/// backup has their digest.
+pub(super) fn count(
+    txn: &mut Txn<'_>,
+    actor: Option<&Actor>,
+    command: &Command,
+) -> Result<(), StoreError> {
+    const GIVE_ACCESS: [Table; 9] = [
+        Table::Entries,
+        Table::Agents,
+        Table::Bindings,
+        Table::Departments,
+        Table::Swarms,
+        Table::Revocations,
+        Table::FederatedBundles,
+        Table::Relationships,
+        Table::HostGroups,
+    ];
+    let may_withdraw = match command {
+        Command::RevokeInSwarm(revoke) => revoke.minter.is_empty(),
+        Command::ApplySet(_)
+        | Command::BanAgent(_)
+        | Command::DeleteAgent(_)
+        | Command::DeleteDepartment(_)
+        | Command::DeleteEntries(_)
+        | Command::DeleteFederatedBundles(_)
+        | Command::DeleteRelationships(_)
+        | Command::DeleteSwarm(_)
+        | Command::ImportBan(_)
+        | Command::SetFederatedBundles(_)
+        | Command::SetHostGroup(_)
+        | Command::SuspendDepartment(_)
+        | Command::Unbind(_)
+        | Command::UpdateDepartment(_)
+        | Command::UpdateEntries(_)
+        | Command::UpdateFederatedBundles(_)
+        | Command::UpdateRelationships(_)
+        | Command::UpdateSwarm(_) => true,
+        _ => false,
+    };
+    if may_withdraw
+        && actor
+            .is_some_and(|actor| ![Actor::AUTOMATIC, Actor::REGISTRAR].contains(&actor.id.as_str()))
+        && GIVE_ACCESS.into_iter().any(|table| txn.has_written(table))
+        && txn.is_upgraded()?
+    {
+        txn.change_cluster(|cluster| cluster.withdrawals += 1)?;
+    }
+    Ok(())
 }
 
 fn revoke(authority: &mut Authority) {

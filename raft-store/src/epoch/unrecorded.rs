@@ -72,7 +72,7 @@ impl Unrecorded {
     /// Takes in an authority.
     pub(super) fn authority(&mut self, authority: &Authority) {
         let status = authority.status();
-        if matches!(status, AuthorityStatus::Active | AuthorityStatus::Old) {
+        if status != AuthorityStatus::Revoked {
             let id = authority.id.clone();
             self.authorities
                 .push((authority.kind(), id, authority.expires_at));

@@ -28,11 +28,11 @@ pub(super) fn apply(
         let txn = Txn::new(&state, &written, begun.log_index, 0);
         let time = txn.cluster()?.map(Cluster::time).unwrap_or_default();
         let mut txn = txn.at(time);
-        withdrawal.apply(&mut txn)?;
+        let result = withdrawal.apply(&mut txn)?;
         let (writes, _) = txn.finish();
         results.push(match writes.is_empty() {
             true => WithdrawalResult::Unchanged,
-            false => WithdrawalResult::Applied,
+            false => result,
         });
         written.extend(writes);
     }

@@ -177,6 +177,9 @@ pub struct Authority {
     /// The hosts that may trust it although it has left the bundle. Missing until the leader has asked.
     #[prost(message, optional, tag = "31")]
     pub trusted_by: Option<HostList>,
+    /// It was prepared in a restored state, so the former cluster may have activated it.
+    #[prost(bool, tag = "32")]
+    pub may_have_signed: bool,
 }
 
 impl Authority {
@@ -194,6 +197,14 @@ impl Authority {
     /// Differs after each change that verifiers must learn of.
     pub fn phase(&self) -> i32 {
         self.status | i32::from(self.tainted) << 8 | i32::from(self.has_lost_root) << 9
+    }
+
+    /// Gives up a prepared authority. It leaves the trust bundle, unless hosts may have its SVIDs.
+    pub(crate) fn give_up(&mut self) {
+        self.set_status(match self.may_have_signed {
+            true => AuthorityStatus::Old,
+            false => AuthorityStatus::Revoked,
+        });
     }
 
     /// Whether its key was created in a file.

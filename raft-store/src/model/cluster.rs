@@ -175,6 +175,9 @@ pub struct Cluster {
     /// Running time, and recent jumps of `clock_ms`.
     #[prost(message, optional, tag = "101")]
     pub timeline: Option<Timeline>,
+    /// Counts the commands by which people have taken access away, so that a backup follows each.
+    #[prost(uint64, tag = "102")]
+    pub withdrawals: u64,
 }
 
 impl Cluster {

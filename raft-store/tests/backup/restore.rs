@@ -83,7 +83,11 @@ fn says_what_it_was_made_from(registry: &Registry, begun: Begun, last: u64) {
     };
     assert_eq!(status("shared"), AuthorityStatus::Active);
     assert_eq!(status("own"), AuthorityStatus::Old, "trusted, and no more");
-    assert_eq!(status("prepared"), AuthorityStatus::Revoked);
+    assert_eq!(
+        status("prepared"),
+        AuthorityStatus::Old,
+        "it may have signed since"
+    );
     let intent = directory.intent("jwt").unwrap();
     assert_eq!((intent.node_id, intent.epoch), (0, 1), "intent is closed");
     assert_eq!(directory.token_login("open"), None);
@@ -326,7 +330,7 @@ async fn restored_authority_has_unknown_holders_until_svids_expire() {
     };
     is_about(left(&bytes, "shared"), 3_600);
     is_about(left(&bytes, "own"), 3_600);
-    assert_eq!(left(&bytes, "prepared"), None, "it never signed");
+    is_about(left(&bytes, "prepared"), 3_600);
 
     let with_entry = |change: fn(&mut model::Entry)| {
         changed(&bytes, |_, rows| {

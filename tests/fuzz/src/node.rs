@@ -98,6 +98,12 @@ pub fn full_backup(data: &[u8]) {
             RecoveryKey::find(key.to_text().as_bytes()).is_ok_and(|again| again.id() == key.id())
         );
     }
+    chancery_backup::admin_log::decode(data);
+    let text = String::from_utf8_lossy(data);
+    if let Ok(address) = text.parse::<chancery_backup::store::Address>() {
+        assert_eq!(address.to_string().parse(), Ok(address));
+    }
+    chancery_backup::store::Name::of_path(&text);
     if let Ok(key) = WriterKey::parse(data) {
         assert!(WriterKey::parse(&key.to_bytes()).is_ok());
     }

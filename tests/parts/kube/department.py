@@ -3,8 +3,10 @@
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 from cluster import CHART, DIR, documented, failure, kubectl, run, until
+from recovery import blocks
 from release import Release, examples, release
 from shapes import MAIN_GUIDE, NODE, Shape, mutual_tls, outside_host
 from upgrades import is_ready
@@ -14,11 +16,12 @@ SERVERS = Release("shop")
 SHOP = Shape(SERVERS, "guides/kubernetes/department.md", "kubectl -n parent exec chancery-server-0 -- chancery")
 
 
-def install_parent() -> None:
+def install_parent(parent: Release) -> None:
     """It advertises the DNS names of the department's pods, as in two Kubernetes clusters with one release name and namespace."""
+    parent.add_backup_secret()
     values = examples(MAIN_GUIDE, "yaml", "## Clients outside")[0].replace("chancery.example.org:8081", f"{NODE}:{PORT}")
     flags = [
-        "trustDomain=example.org,production=true,agent.enabled=false,registrar.enabled=false",
+        "trustDomain=example.org,backup.existingSecret=backup,agent.enabled=false,registrar.enabled=false",
         f"server.service.type=NodePort,server.service.nodePort={PORT}",
         "server.config.api.advertise=${POD_NAME}.chancery-members.shop.svc.cluster.local:8081",
     ]
@@ -28,6 +31,7 @@ def install_parent() -> None:
 def install() -> None:
     SERVERS.add_volumes(3)
     SHOP.follow("department create", {"namespace chancery": "namespace shop"})
+    SERVERS.add_backup_secret()
     # A removed member may sign for this long, and `rotate -compromised` waits for that. The default is ten minutes.
     limit = "server.config.issuance.stale_issuance_limit=60s"
     # With shared keys, a new server would sign without the parent, and `check_last_signer` would test nothing.
@@ -103,9 +107,32 @@ def restart_without_parent(parent: Release) -> None:
         SHOP.check_handshakes()
 
 
+def restore_parent(parent: Release, socket: Path) -> None:
+    """The parent loses all its volumes. Its host keeps the same SVID and bundle until the restore."""
+
+    def at_host() -> str:
+        return run("chancery-agent", "api", "fetch", "x509", "-output", "json", "-socketPath", socket)
+
+    parent.chancery("entry create -entryID deleted -parentID /vm-1 -spiffeID /deleted -selector unix:uid:1")
+    parent.chancery("entry delete -entryID deleted")
+    parent.shell(blocks("backup full"))
+    before, published = at_host(), parent.kubectl("get configmap chancery-bundle -o jsonpath={.data}")
+    parent.add_volumes(3)
+    parent.kubectl("delete " + " ".join(f"pvc/data-chancery-server-{pod} pod/chancery-server-{pod}" for pod in range(3)))
+    until("servers that stand by", lambda: "cluster_not_founded" in failure(lambda: parent.chancery("status -check")))
+    SHOP.check_handshakes()
+    assert (at_host(), parent.kubectl("get configmap chancery-bundle -o jsonpath={.data}")) == (before, published)
+
+    parent.shell(blocks("CLUSTER=$(kubectl -n chancery get", "generic recovery-key", "BACKUP=chancery.age", "recovery.pod=0", "recovery.clusterID=,"))
+    parent.chancery("agent allow-returns")
+    assert "deleted" not in parent.chancery("entry show")
+    until("SVID from the restored parent", lambda: run("chancery-agent", "api", "fetch", "jwt", "-audience", "restored", "-socketPath", socket))
+    SHOP.check_handshakes()
+
+
 def department() -> None:
     with release("parent") as parent:
-        install_parent()
+        install_parent(parent)
         install()
         invitation = parent.shell(examples(MAIN_GUIDE, "sh", "## Clients outside")[0])
         with outside_host(SHOP, invitation) as socket, mutual_tls(SHOP, socket, documented(SHOP.page), "/shop"):
@@ -116,5 +143,6 @@ def department() -> None:
             SHOP.replace_root()
             assert "server_name_unresolved" not in SHOP.remote("host list")
             until("parent without a waiting member", lambda: "department_member_waiting" not in parent.chancery("status"))
+            restore_parent(parent, socket)
         run("helm", "uninstall", "chancery", "-n", SHOP.name, "--wait")
         kubectl(f"delete namespace {SHOP.name} --wait=false")

@@ -43,6 +43,7 @@ def from_spire() -> None:
 
 def follow_guide(servers: Release, before: set[str]) -> None:
     page = "guides/kubernetes/from-spire.md"
+    servers.add_backup_secret()
     (DIR / "values.yaml").write_text(examples(page, "yaml")[0].replace("registry.example.org", "localhost") + f"csiDriver: {json.dumps(CSI_DRIVER)}\n")
     for script in examples(page, "sh"):
         servers.shell(re.sub(r"spire --repo \S+", str(SPIRE_CHART), script).replace("NODE", "node1"))

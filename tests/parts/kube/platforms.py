@@ -15,6 +15,7 @@ ID = "spiffe://example.org/ns/tenant/sa/default"
 RESTRICTED = {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
 VALUES: Json = {
     "trustDomain": "example.org",
+    "dev": True,
     "gitOps": True,
     "registrar": {"className": "platform"},
     "server": {

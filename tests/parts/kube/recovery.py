@@ -31,11 +31,15 @@ SERVER_PODS = "app.kubernetes.io/instance=chancery,app.kubernetes.io/component=s
 BACKUPS = DIR / "volume-backups-0"
 
 
+def blocks(*texts: str) -> str:
+    """The first block of the page that contains each text."""
+    found = re.findall(r"```sh\n(.*?)```", Path("docs", PAGE).read_text(), re.DOTALL)
+    return "".join(textwrap.dedent(next(block for block in found if text in block)) for text in texts)
+
+
 def runbook(*texts: str, first: str = "") -> str:
-    """Runs, in one shell, the first block of the page that contains each text."""
-    blocks = re.findall(r"```sh\n(.*?)```", Path("docs", PAGE).read_text(), re.DOTALL)
-    script = "".join(textwrap.dedent(next(block for block in blocks if text in block)) for text in texts)
-    return run("bash", "-euc", f"cd {DIR}\n{first}\n{script.replace('chancery-chart-VERSION.tgz', str(Path(CHART).resolve()))}")
+    """Runs those blocks in one shell."""
+    return run("bash", "-euc", f"cd {DIR}\n{first}\n{blocks(*texts).replace('chancery-chart-VERSION.tgz', str(Path(CHART).resolve()))}")
 
 
 def import_kubectl_image() -> str:
@@ -117,7 +121,7 @@ def scheduled_backups() -> None:
     add_volumes("backups", 1)
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "volumeName": BACKUPS.name}
     apply("PersistentVolumeClaim", "backups", {"namespace": "chancery"}, spec=spec)
-    values = re.sub("registry.example.org.*", import_kubectl_image(), documented(PAGE)).replace("keep: 14", "keep: 2")
+    values = re.sub("registry.example.org.*", import_kubectl_image(), documented(PAGE, 1)).replace("keep: 14", "keep: 2")
     # No scheduled job runs during the test.
     values = values.replace("17 3 * * *", "0 0 29 2 *")
     run("helm", *f"upgrade chancery {CHART} -n chancery --reset-then-reuse-values --wait -f -".split(), stdin=values)
@@ -128,7 +132,7 @@ def scheduled_backups() -> None:
     cluster_id()
 
     add_entry("saved")
-    assert "every checksum and every row" in runbook("backup verify")
+    assert "Holds" in runbook("backup verify")
     log = runbook("create job first-backup")
     [first] = stored()
     assert first in log
@@ -155,27 +159,33 @@ def two_volumes_lost() -> None:
 
 
 def all_volumes_lost() -> None:
-    """The values of the recovery are still set."""
-    old, backups = cluster_id(), stored()
+    """The values of the recovery may still be set."""
+    old = cluster_id()
+    add_entry("complete")
+    runbook("backup full")
+    saved, bundle = own_entries(), get("-n chancery configmap chancery-bundle")["data"]
     lose_volumes("restored", 0, 1, 2)
-    empty = cluster_id()
-    assert empty != old and not own_entries()
-    assert back_up("empty-cluster").get("succeeded") and set(stored()) > set(backups)
+    until("servers that stand by", lambda: old in failure(lambda: kubectl("-n chancery exec chancery-server-0 -- chancery status -check")))
+    assert get("-n chancery configmap chancery-bundle")["data"] == bundle
     assert "needs recovery.clusterID" in failure(lambda: helm({"recovery": {"clusterID": "", "backup": "a.backup"}}))
 
-    read_id = "CLUSTER=$(kubectl -n chancery exec chancery-server-0"
-    runbook(read_id, "recovery.pod=0", first=f"BACKUP={backups[-1]}")
+    read_id = "CLUSTER=$(kubectl -n chancery get"
+    runbook(read_id, "generic recovery-key", "BACKUP=chancery.age", "recovery.pod=0")
     restored = cluster_id()
-    assert restored != empty and own_entries() == {"saved"}
-    add_entry("later")
+    assert restored != old and own_entries() == saved
+    assert get("-n chancery configmap chancery-bundle")["data"]["bundle.crt"] == bundle["bundle.crt"]
+    check_agent("after-restore")
+    add_entry("newer")
     kubectl(f"-n chancery delete pod -l {SERVER_PODS}")
-    assert cluster_id() == restored and own_entries() == {"saved", "later"}
+    assert cluster_id() == restored and own_entries() == saved | {"newer"}
 
-    # Back to an earlier time, from a file outside the cluster.
-    runbook(read_id, "BACKUP=chancery.backup", "recovery.pod=0")
+    # Back to an earlier time. The deletion stays, because the pods have their audit logs.
+    chancery("entry delete -entryID complete")
+    runbook(read_id, "BACKUP=chancery.age", "recovery.pod=0")
     earlier = cluster_id()
-    assert earlier != restored and own_entries() == {"saved"}
+    assert earlier != restored and own_entries() == saved - {"complete"}
     runbook("recovery.clusterID=,")
     assert cluster_id() == earlier
-    check_agent("after-restore")
-    chancery("entry delete -entryID saved")
+    check_agent("after-second-restore")
+    for name in own_entries():
+        chancery(f"entry delete -entryID {name}")

@@ -40,6 +40,11 @@ class Release:
         status = until("healthy cluster", lambda: json.loads(self.chancery("cluster status -check -output json")))
         return {member["id"] for member in status["members"]}
 
+    def add_backup_secret(self) -> None:
+        """The commands of the installation guide, in a namespace that exists."""
+        lines = [line for line in examples("guides/kubernetes.md", "sh")[0].splitlines() if "backup-key" in line]
+        self.shell("\n".join(lines))
+
     def shell(self, script: str) -> str:
         """Runs commands of the docs for this release."""
         if CHART_FILE in script:

@@ -267,7 +267,7 @@ def hsm() -> None:
         until("socket", socket.exists)
         os.chown(socket, 65532, 65532)
         values = documented("guides/kubernetes/production.md").replace("path: /run/p11-kit", f"path: {socket.parent}")
-        flags = "trustDomain=hsm.test,agent.enabled=false,registrar.enabled=false"
+        flags = "trustDomain=hsm.test,dev=true,agent.enabled=false,registrar.enabled=false"
         run("helm", "install", "hsm", CHART, "-n", "hsm", "--wait", "--set", flags, "-f", "-", stdin=values)
         assert chancery("bundle show", "hsm").count("BEGIN CERTIFICATE") == 1
         run("helm", "uninstall", "hsm", "-n", "hsm", "--wait")

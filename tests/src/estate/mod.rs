@@ -43,6 +43,7 @@ use crate::nested::department;
 const SETTINGS: &str = "
 [audit]
 to_log = false
+reserve_mib = 0
 admin.max_size_mib = 256
 issuance.max_size_mib = 640
 refusals.max_size_mib = 64

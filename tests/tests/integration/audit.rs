@@ -3,6 +3,7 @@
 mod cluster;
 mod complete;
 mod failures;
+mod scenarios;
 mod tessera;
 
 use std::path::{Path, PathBuf};

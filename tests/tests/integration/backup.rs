@@ -393,8 +393,8 @@ async fn backup_restore_after_save_under_load_starts_cluster_that_rejects_old_no
         "{restored}"
     );
     ensure!(restored["node_id"] == "4", "{restored}");
-    let said = refused(&restore)?;
-    ensure!(said.contains("is not empty"), "{said}");
+    let said = text(&chancery(&restore, &[])?);
+    ensure!(said.contains("restored from that backup already"), "{said}");
 
     cluster.restart(&nodes[0].id, &[])?;
     let first = cluster.node("4")?.clone();
@@ -528,7 +528,13 @@ async fn cluster_recover_from_one_survivor_keeps_entries_and_others_rejoin() -> 
     let kept = created[0].1.clone().context("an entry")?;
     let old_cluster = string(&cluster.status(&survivor)?, "cluster_id")?.to_owned();
 
-    let recover = ["cluster", "recover", "-config", path(&survivor.config)];
+    let recover = [
+        "cluster",
+        "recover",
+        "-acceptNewRoots",
+        "-config",
+        path(&survivor.config),
+    ];
     let said = refused(&recover)?;
     ensure!(
         said.contains("another process uses the data directory"),
@@ -643,7 +649,13 @@ async fn cluster_recover_killed_at_any_step_leaves_old_or_new_state() -> anyhow:
     cluster.create(&node, vec![entry]).await?;
     let old_cluster = string(&cluster.status(&node)?, "cluster_id")?.to_owned();
     cluster.signal(&node.id, KILL)?;
-    let recover = ["cluster", "recover", "-config", path(&node.config)];
+    let recover = [
+        "cluster",
+        "recover",
+        "-acceptNewRoots",
+        "-config",
+        path(&node.config),
+    ];
     error_after_node_exit(&recover).await?;
     let original = node.data_dir.with_extension("original");
     fs::rename(&node.data_dir, &original)?;

@@ -20,7 +20,7 @@ three_servers() {
     for n in 3 4; do set_up "$n" join <servers; start "$n"; done
     eventually has_voters 2
 }
-recover() { chancery cluster recover -config "$1/chancery.toml" -yes; }
+recover() { chancery cluster recover -config "$1/chancery.toml" -yes "${@:2}"; }
 
 second_cluster() {
     shop
@@ -91,7 +91,8 @@ recovered_copy() {
     cp -a 2 3
     sed -i "s|$PWD/2/|$PWD/3/|; s/:$((PORT + 6))/:$((PORT + 9))/; s/:$((PORT + 7))/:$((PORT + 10))/; s/:$((PORT + 8))/:$((PORT + 11))/" 3/chancery.toml
     start 2
-    recover 3
+    refuses 'still runs with a quorum' recover 3
+    recover 3 -stolenCluster "$(cluster_id 2)"
     launch 3
     eventually refuses department_cluster_contested at 1 status -check
     refuses . at 3 rotate -kind x509 -wait 5s

@@ -38,7 +38,7 @@ files() {
     eventually prints 'Last backup .*node 2; complete' at 1 status
     rm -f 2/chancery.data/full-backup/due
     at 1 lock -spiffeID "$S/stolen" -reason test
-    prints 'lacks the latest authorities or locks' at 1 status
+    prints 'lacks the latest authorities, locks' at 1 status
     mv elsewhere gone
     refuses 'incomplete.*hosts.pem' full 2 incomplete
     eventually prints full_backup_missing at 1 status
@@ -53,14 +53,14 @@ files() {
 
     chancery cluster rejoin -config 1/chancery.toml -yes
     rm -r 1/chancery.keys
-    prints 'Warning: found no usable key' chancery backup restore -config 1/chancery.toml -file state.backup
+    refuses 'found no usable key' chancery backup restore -config 1/chancery.toml -file state.backup
     mv elsewhere gone
     rm -r 1 2
     head -c -1 backup.age >short.age
     refuses damaged restore short.age -recoveryKeyFile key
     refuses 'does not decrypt' restore backup.age -recoveryKeyFile old-key
-    refuses 'not a full backup' restore state.backup -recoveryKeyFile key
-    refuses 'init -restore' chancery backup inspect -file backup.age
+    refuses acceptNewRoots restore state.backup
+    refuses 'backup verify' chancery backup inspect -file backup.age
     prints 'CA key .* is usable' chancery backup verify -file backup.age -recoveryKeyFile key
     restore backup.age -recoveryKeyFile key -dryRun
     test ! -e new
@@ -117,7 +117,7 @@ token() {
     replay=(./*.age -recoveryKeyFile key -pinFile pin -auditArchive 1/chancery.data/audit)
     refuses 'was revoked' restore "${replay[@]}"
     chancery cluster rejoin -config 1/chancery.toml -yes
-    prints 'revoked authority' chancery backup restore -config 1/chancery.toml -file state.backup
+    prints 'revoked authority' chancery backup restore -config 1/chancery.toml -file state.backup -acceptNewRoots
     start 1
     verifies 1 after
     refuses 'verification failed' openssl verify -CAfile before -untrusted svid/svid.pem svid/svid.pem

@@ -59,8 +59,11 @@ archive() {
     eventually prints /node-3/ at 1 audit checkpoints
     cp out kept
     eventually at 2 audit archive copy
+    eventually chancery audit trace svid/svid.pem -dir 1
     crash 3
     refuses 'node 3 did not answer' at 2 audit archive copy
+    # Without the other servers' copies, only the archive has its events.
+    rm -rf ./[12]/chancery.data/audit/peer-copies/*/node-3
     eventually at 1 cluster remove 3 -allowEven
     eventually prints 'events of node 3 from .* until .* are missing' at 1 audit search -spiffeID "$S/payroll"
     lacks 'node 3' at 1 audit search -until 2020-01-01

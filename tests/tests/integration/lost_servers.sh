@@ -35,6 +35,7 @@ department() {
     mkdir backups
     chancery backup full -config 2/chancery.toml -directory backups
     mv 2/chancery.recovery-key .
+    eventually prints '"health"' at 1 cluster children -output json
     stop 2
     rm -r 2
     # The successor must first report after the last record of the lost cluster.

@@ -21,7 +21,7 @@ skip_days() {
 }
 restore() {
     chancery cluster rejoin -config 1/chancery.toml -yes
-    chancery backup restore -config 1/chancery.toml -file "$1"
+    chancery backup restore -config 1/chancery.toml -file "$@"
 }
 
 compromised() {
@@ -54,7 +54,7 @@ compromised() {
     current=1/chancery.data/server-svids/$(authority show).pem
     [ -e "$current" ]
     stop 1
-    restore before.backup
+    restore before.backup -acceptNewRoots
     [ ! -e "$current" ]
     restore after.backup
     start 1

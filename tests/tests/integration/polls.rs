@@ -344,3 +344,28 @@ async fn polls_at_a_steady_rate_cause_ten_barriers_a_second() -> anyhow::Result<
     );
     Ok(())
 }
+
+#[tokio::test]
+async fn sign_at_node_without_an_audit_log_is_reset_and_polls_are_answered() -> anyhow::Result<()> {
+    let scene = Scene::start("").await?;
+    // A file in place of its folder keeps the log from being created.
+    std::fs::write(scene.follower.data_dir.join("audit/issuance"), "")?;
+    let as_go = scene.connect_as_go().await?;
+    let refused = scene.sign(&as_go).await.err().context("the node signed")?;
+    ensure!(
+        format!("{refused:?}").contains("REFUSED_STREAM"),
+        "{refused:?}"
+    );
+    let refused = scene
+        .sign(&scene.channel)
+        .await
+        .err()
+        .context("it signed")?;
+    ensure!(format!("{refused:?}").contains("audit log"), "{refused:?}");
+    scene.until_polls_answered().await?;
+    scene.until_ready_is(200).await?;
+    scene
+        .sign(&scene.agent.connect(&scene.leader.api).await?)
+        .await?;
+    Ok(())
+}

@@ -55,7 +55,10 @@ async fn stop(cluster: &Cluster) -> anyhow::Result<()> {
 
 fn configure(node: &Node, section: &str) -> anyhow::Result<()> {
     let mut file = File::options().append(true).open(&node.config)?;
-    Ok(writeln!(file, "\n[recovery]\n{section}")?)
+    Ok(writeln!(
+        file,
+        "\n[recovery]\naccept_new_roots = true\n{section}"
+    )?)
 }
 
 async fn add_entry(cluster: &Cluster, node: &Node, path: &str) -> anyhow::Result<()> {
@@ -159,6 +162,7 @@ async fn recovery_with_backup_of_another_cluster_restores_once() -> anyhow::Resu
     add_entry(&saved, &saved.nodes()[0], "/saved").await?;
     let backup = save(&saved, &saved.nodes()[0])?;
     let wanted = entries(&saved.nodes()[0]).await?;
+    stop(&saved).await?;
 
     let cluster = start(3)?;
     let nodes = cluster.nodes();
@@ -216,6 +220,7 @@ fn server_run_config_with_another_digest_is_refused() -> anyhow::Result<()> {
 async fn verbs_of_a_stopped_node_expand_variables_and_read_standard_input() -> anyhow::Result<()> {
     let cluster = start(1)?;
     let backup = save(&cluster, &cluster.nodes()[0])?;
+    stop(&cluster).await?;
     let folder = cluster.dir();
     let config = format!(
         "trust_domain = 'example.org'\ndata_dir = '{}/${{POD_NAME}}'\napi.address = '127.0.0.1:1'\n\
@@ -223,7 +228,7 @@ async fn verbs_of_a_stopped_node_expand_variables_and_read_standard_input() -> a
         folder.display()
     );
     fs::write(folder.join("pod.toml"), config)?;
-    let restore = "backup restore -config pod.toml -expandEnv -file -";
+    let restore = "backup restore -config pod.toml -expandEnv -file - -acceptNewRoots";
     let bytes = fs::read(&backup)?;
     let cut = folder.join("cut");
     fs::write(&cut, &bytes[..bytes.len() - 1])?;
@@ -239,7 +244,7 @@ async fn verbs_of_a_stopped_node_expand_variables_and_read_standard_input() -> a
         ("backup inspect -file - -output json", size.as_str()),
         (restore, "pod-0, with the state of cluster"),
         (
-            "cluster recover -config pod.toml -expandEnv -yes",
+            "cluster recover -config pod.toml -expandEnv -yes -acceptNewRoots",
             "pod-0/before-",
         ),
         (

@@ -159,7 +159,8 @@ department_server() {
     eventually lacks '^1 ' at 3 cluster members
     # The thief makes a cluster of the one server, so that it can ask the parent for a new CA.
     rm -r 2; mv disk 2
-    chancery cluster recover -config 2/chancery.toml -yes
+    refuses 'still runs with a quorum' chancery cluster recover -config 2/chancery.toml -yes
+    chancery cluster recover -config 2/chancery.toml -yes -stolenCluster "$(grep -oP -- '-stolenCluster \K[0-9a-f-]+' out)"
     cp -a 2 disk
     server_stays_out
     accepted stolen/svid.pem

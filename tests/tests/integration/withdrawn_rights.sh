@@ -244,7 +244,7 @@ revoked_root() {
     at 1 audit archive archive
     has_new_root() { at "$1" x509 mint -spiffeID "$S/web" && roots "$1" 1 && ! at "$1" bundle show | grep -F "$stolen"; }
 
-    restore
+    restore -acceptNewRoots
     grep 'revoked authority' undone
     grep 'hosts will not trust.*trust_bundle_path' undone
     has_new_root 1
@@ -252,7 +252,7 @@ revoked_root() {
     # By configuration, from a node that has missed the rotation.
     stop 1; rm -r 1/chancery.data; mv survivor 1/chancery.data
     cluster=$(chancery backup inspect -file backup | awk '/^Cluster/ { print $3 }')
-    printf '%s\n' '[recovery]' "cluster_id = '$cluster'" "node = '127.0.0.1:$((PORT + 4))'" "audit_archive = '$PWD/archive'" >>1/chancery.toml
+    printf '%s\n' '[recovery]' "cluster_id = '$cluster'" "node = '127.0.0.1:$((PORT + 4))'" "audit_archive = '$PWD/archive'" 'accept_new_roots = true' >>1/chancery.toml
     openssl rand -base64 32 >secret
     sed -i "s|^join_token_file.*|peers = ['127.0.0.1:$((PORT + 4))']\nsecret_file = '$PWD/secret'|" 1/chancery.toml
     start 1
@@ -269,7 +269,7 @@ revoked_root() {
     has_new_root 2
     stop 2
     chancery cluster rejoin -config 2/chancery.toml -yes
-    prints 'an earlier restore applied' chancery backup restore -config 2/chancery.toml -file backup
+    prints 'an earlier restore applied' chancery backup restore -config 2/chancery.toml -file backup -acceptNewRoots
 }
 
 false_alarm() {

@@ -189,6 +189,7 @@ fn message(node_id: u64, log: LogName, wanted: Wanted) -> api::ReadPieceRequest 
             index: from.index,
         }),
         is_extract: wanted.is_extract,
+        copy_of: String::new(),
     }
 }
 

@@ -52,6 +52,12 @@ pub(super) async fn warn(
         .iter()
         .filter(|(_, period)| period.overlaps(filter))
         .map(|(node, period)| {
+            if let Some(end) = searched.copies.end(*node) {
+                return format!(
+                    "node {node} was removed; its events come from another server's copy, which ends at {}",
+                    rfc3339(end.seconds())
+                );
+            }
             let part = |word, time: Option<Timestamp>| {
                 time.map(|time| format!(" {word} {}", rfc3339(time.seconds())))
                     .unwrap_or_default()

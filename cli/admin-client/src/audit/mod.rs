@@ -2,6 +2,7 @@
 
 mod archive;
 mod checkpoints;
+mod copies;
 mod export;
 mod hosts;
 mod missing_nodes;
@@ -19,6 +20,7 @@ pub use self::newest::AuditEvent;
 pub use self::newest::newest;
 use self::source::Place;
 pub use self::source::Reading;
+pub use self::times::Moment;
 pub use self::trace::TraceStep;
 pub use self::trace::steps;
 use crate::error::CliError;

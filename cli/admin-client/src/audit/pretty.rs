@@ -54,10 +54,22 @@ pub(super) fn summary(event: &Value) -> String {
     printable(summary.trim_end()).into_owned()
 }
 
+/// The actor of an event, with the user who had logged in if that is another one.
+pub(super) fn actor(event: &Value) -> String {
+    let (actor, address) = (field(event, "actor"), field(event, "address"));
+    let login = address
+        .strip_prefix("login:")
+        .and_then(|rest| rest.split('/').next());
+    match login.filter(|uid| actor.strip_prefix("uid:") != Some(uid)) {
+        Some(uid) => format!("{actor} (logged in as uid:{uid})"),
+        None => actor,
+    }
+}
+
 /// `entry e1 updated by uid:0: admin false -> true`.
 fn change(event: &Value) -> String {
-    let [object, name, action, actor] =
-        ["object", "name", "action", "actor"].map(|name| field(event, name));
+    let [object, name, action] = ["object", "name", "action"].map(|name| field(event, name));
+    let actor = actor(event);
     let values = match (&event["before"], &event["after"]) {
         (Value::Object(before), after @ Value::Object(_)) => {
             let changed = before

@@ -232,7 +232,15 @@ impl Search {
             let actor = actor
                 .parse::<u32>()
                 .map_or_else(|_| actor.to_owned(), |uid| format!("uid:{uid}"));
-            matches.push(Match::new(&ACTOR_FIELDS, &actor));
+            matches.push(match actor.strip_prefix("uid:") {
+                // After `sudo`, only the address has the user: `login:UID/pid:PID`.
+                Some(uid) => Match {
+                    values: vec![actor.clone(), format!("login:{uid}")],
+                    is_prefix: true,
+                    ..Match::new(&["actor", "caller", "address"], "")
+                },
+                None => Match::new(&ACTOR_FIELDS, &actor),
+            });
         }
         matches.extend(
             self.event

@@ -8,13 +8,14 @@ use chancery_api::chancery::audit::v1 as api;
 use chancery_api::chancery::audit::v1::audit_client::AuditClient;
 use chancery_api::chancery::audit::v1::read_events_request::Start as WireStart;
 use chancery_audit_log::read::{self, Cursor, Filter, Merge, Page, Position, Record, Start};
-use chancery_audit_log::{LogName, Origin, SegmentName, Timestamp, find_directories};
+use chancery_audit_log::{LogName, Origin, SegmentName, Timestamp, copies, find_directories};
 use chancery_base::environment::Stopwatch;
 use chancery_base::printable;
 use clap::Args;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
+use super::copies::Copies;
 use crate::channel::Channel;
 use crate::error::CliError;
 use crate::input;
@@ -66,16 +67,26 @@ impl std::fmt::Display for Holder {
     }
 }
 
+/// One log that is being read.
+#[derive(Clone)]
+struct Stream {
+    holder: Holder,
+    log: LogName,
+    /// Another server's copy, which is read in place of a node's own log.
+    copy: Option<api::LogCopy>,
+}
+
 /// Events that are being read.
 pub struct Reading {
     client: Option<AuditClient<Channel>>,
     pub(super) directories: Vec<PathBuf>,
     /// As the server reported them.
     pub(super) former_nodes: BTreeMap<u64, i64>,
+    pub(super) copies: Copies,
     merge: Merge,
     filter: Filter,
     /// By the number of the stream.
-    streams: BTreeMap<usize, (Holder, LogName)>,
+    streams: BTreeMap<usize, Stream>,
     /// Those that did not answer, and since when.
     failed: BTreeMap<Holder, Stopwatch>,
     warned: BTreeSet<String>,
@@ -111,6 +122,7 @@ impl Reading {
             warned: BTreeSet::new(),
             is_quiet: false,
             former_nodes: BTreeMap::new(),
+            copies: Copies::default(),
         }
     }
 
@@ -128,6 +140,7 @@ impl Reading {
                 .keys()
                 .map(|holder| (holder.clone(), Stopwatch::start()))
                 .collect(),
+            copies: self.copies.clone(),
             ..Self::new(
                 self.client.clone(),
                 self.directories.clone(),
@@ -163,7 +176,13 @@ impl Reading {
             Some(client) => {
                 let cluster = checkpoints(session, client).await?;
                 self.former_nodes = cluster.former_nodes;
-                cluster.node_ids.into_iter().map(Holder::Node).collect()
+                if !self.former_nodes.is_empty() || !self.failed.is_empty() {
+                    self.copies.refresh(session, client).await?;
+                }
+                let mut nodes = cluster.node_ids;
+                let copied = self.copies.nodes().into_iter();
+                nodes.extend(copied.filter(|node| self.former_nodes.contains_key(node)));
+                nodes.into_iter().map(Holder::Node).collect()
             }
             None => self
                 .directories
@@ -173,20 +192,28 @@ impl Reading {
                 .collect(),
         };
         for holder in holders {
-            if self
+            let has_failed = self
                 .failed
                 .get(&holder)
-                .is_some_and(|since| since.elapsed() < RETRY_AFTER)
-            {
-                continue;
-            }
+                .is_some_and(|since| since.elapsed() < RETRY_AFTER);
+            let is_former = self.is_former(&holder);
             for log in logs.iter().copied() {
+                let copy = match (has_failed, is_former) {
+                    (false, false) => None,
+                    // It was the copy that failed.
+                    (true, true) => continue,
+                    _ => match self.copy_of(&holder, log) {
+                        None => continue,
+                        copy => copy,
+                    },
+                };
                 let name = match &holder {
                     Holder::Node(node) => Merge::stream_name(*node, log),
                     Holder::Directory(path) => path.join(log.as_str()).display().to_string(),
                 };
-                self.streams
-                    .insert(self.merge.open(&name, start), (holder.clone(), log));
+                let holder = holder.clone();
+                let stream = Stream { holder, log, copy };
+                self.streams.insert(self.merge.open(&name, start), stream);
             }
         }
         Ok(())
@@ -205,7 +232,14 @@ impl Reading {
                 let page = self.fetch(&self.streams[&number], start);
                 pages.spawn(async move { (number, page.await) });
             }
-            for (number, page) in pages.join_all().await {
+            let pages = pages.join_all().await;
+            if let Some(client) = &mut self.client
+                && pages.iter().any(|(_, page)| page.is_err())
+            {
+                // If this server has failed too, the page says so.
+                let _ = self.copies.refresh(session, client).await;
+            }
+            for (number, page) in pages {
                 self.supply(session, number, page)?;
             }
         }
@@ -219,7 +253,8 @@ impl Reading {
     pub fn is_complete(&self, node: u64) -> bool {
         let holder = Holder::Node(node);
         let start = format!("{holder},");
-        self.streams.values().any(|(read, _)| *read == holder)
+        self.streams.values().any(|read| read.holder == holder)
+            && !self.is_former(&holder)
             && !self.failed.contains_key(&holder)
             && !self
                 .warned
@@ -239,21 +274,34 @@ impl Reading {
         }
     }
 
+    fn is_former(&self, holder: &Holder) -> bool {
+        matches!(holder, Holder::Node(node) if self.former_nodes.contains_key(node))
+    }
+
+    fn copy_of(&self, holder: &Holder, log: LogName) -> Option<api::LogCopy> {
+        match holder {
+            Holder::Node(node) => self.copies.of(*node, log).cloned(),
+            Holder::Directory(_) => None,
+        }
+    }
+
     fn fetch(
         &self,
-        (holder, log): &(Holder, LogName),
+        stream: &Stream,
         start: Start,
     ) -> impl Future<Output = Result<Page, Status>> + use<> {
-        let (holder, log, filter, client) = (
-            holder.clone(),
-            *log,
-            self.filter.clone(),
-            self.client.clone(),
-        );
+        let Stream { holder, log, copy } = stream.clone();
+        let filter = self.filter.clone();
+        let client = self.client.clone();
         async move {
             match (holder, client) {
                 (Holder::Node(node_id), Some(mut client)) => {
-                    let call = client.read_events(request(message(node_id, log, start, filter)));
+                    let mut message = message(node_id, log, start, filter);
+                    if let Some(copy) = copy {
+                        message.node_id = copy.holder_id;
+                        message.copy_of = copy.writer;
+                    }
+                    let call = client.read_events(request(message));
                     let answer = tokio::time::timeout(CALL_DEADLINE, call).await;
                     let answer = answer.map_err(|_| Status::unavailable("no answer"))??;
                     page(answer.into_inner())
@@ -279,7 +327,7 @@ impl Reading {
         number: usize,
         page: Result<Page, Status>,
     ) -> Result<(), CliError> {
-        let (holder, log) = self.streams[&number].clone();
+        let Stream { holder, log, copy } = self.streams[&number].clone();
         let mut warnings = Vec::new();
         match page {
             Ok(mut page) => {
@@ -288,10 +336,11 @@ impl Reading {
                 if page.records.iter().any(|record| record.is_unsigned) {
                     warnings.push(format!("{holder} has events without a signature, which anybody could have added to a copy"));
                 }
+                let has_answered = copy.is_none() || self.is_former(&holder);
                 if self
                     .failed
                     .get(&holder)
-                    .is_some_and(|since| since.elapsed() >= RETRY_AFTER)
+                    .is_some_and(|since| has_answered && since.elapsed() >= RETRY_AFTER)
                 {
                     self.failed.remove(&holder);
                     self.warned
@@ -307,13 +356,27 @@ impl Reading {
                 return Err(session.failure(status));
             }
             Err(status) => {
-                let what = match holder {
-                    Holder::Node(_) => "did not answer",
-                    Holder::Directory(_) => "cannot be read",
+                let what = match (&holder, &copy) {
+                    (_, Some(copy)) => format!(
+                        "has a copy on node {}, which did not answer",
+                        copy.holder_id
+                    ),
+                    (Holder::Node(_), _) => "did not answer".to_owned(),
+                    (Holder::Directory(_), _) => "cannot be read".to_owned(),
                 };
                 warnings.push(format!("{holder} {what}: {}", status.message()));
-                self.failed.insert(holder, Stopwatch::start());
-                self.merge.skip(number);
+                self.failed.insert(holder.clone(), Stopwatch::start());
+                match self.copy_of(&holder, log).filter(|_| copy.is_none()) {
+                    Some(copy) => {
+                        warnings.push(format!(
+                            "{holder} did not answer, so its events come from the copy on node {}, which can lack the last ones",
+                            copy.holder_id
+                        ));
+                        let copy = Some(copy);
+                        self.streams.insert(number, Stream { holder, log, copy });
+                    }
+                    None => self.merge.skip(number),
+                }
             }
         }
         warnings.retain(|warning| self.warned.insert(warning.clone()) && !self.is_quiet);
@@ -337,11 +400,11 @@ pub(super) async fn checkpoints(
     session: &mut Session<'_, '_>,
     client: &mut AuditClient<Channel>,
 ) -> Result<api::GetCheckpointsResponse, CliError> {
-    let call = client.get_checkpoints(request(api::GetCheckpointsRequest {}));
+    let call = client.get_checkpoints(request(api::GetCheckpointsRequest::default()));
     session.call(call).await
 }
 
-/// The audit directories at or below these paths, each once.
+/// The audit directories at or below these paths, each once, and their copies of the nodes that are not among them.
 pub(super) fn directories(paths: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
     let mut found = BTreeMap::new();
     for path in paths {
@@ -359,7 +422,15 @@ pub(super) fn directories(paths: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
                 .or_insert(directory);
         }
     }
-    Ok(found.into_values().collect())
+    let mut directories = Vec::from_iter(found.into_values());
+    let copies = copies::of_missing_nodes(&directories).map_err(|error| {
+        CliError::Message(format!(
+            "cannot read the copies of other servers' logs in the folder {}: {error}",
+            copies::FOLDER
+        ))
+    })?;
+    directories.extend(copies);
+    Ok(directories)
 }
 
 fn no_log(path: &Path) -> CliError {
@@ -390,6 +461,7 @@ fn message(node_id: u64, log: LogName, start: Start, filter: Filter) -> api::Rea
         until: filter.until.map(Timestamp::micros),
         includes_valid: filter.includes_valid,
         matches: matches.collect(),
+        copy_of: String::new(),
     }
 }
 

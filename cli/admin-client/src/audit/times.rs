@@ -8,15 +8,21 @@ const DAY_MICROS: i64 = 24 * 3_600 * 1_000_000;
 
 /// A time as a user writes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Moment {
+pub enum Moment {
+    /// An exact time.
     At(Timestamp),
     /// A whole day in UTC, by its start.
     Day(Timestamp),
+    /// So long before now.
     Ago(Duration),
 }
 
 impl Moment {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    /// Reads a time, a day or an age.
+    ///
+    /// # Errors
+    /// It is none of these.
+    pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let time = text.to_uppercase().replacen(' ', "T", 1);
         let at = ["", "Z", ":00Z"]
@@ -31,7 +37,7 @@ impl Moment {
     }
 
     /// As `-since`.
-    pub(super) fn start(self, now_unix_s: i64) -> Timestamp {
+    pub fn start(self, now_unix_s: i64) -> Timestamp {
         match self {
             Self::At(time) | Self::Day(time) => time,
             Self::Ago(age) => {
@@ -41,7 +47,7 @@ impl Moment {
     }
 
     /// As `-until`: a day includes its end.
-    pub(super) fn end(self, now_unix_s: i64) -> Timestamp {
+    pub fn end(self, now_unix_s: i64) -> Timestamp {
         match self {
             Self::Day(start) => Timestamp::from_micros(start.micros() + DAY_MICROS - 1),
             _ => self.start(now_unix_s),

@@ -154,7 +154,7 @@ impl Searcher<'_, '_, '_> {
             super::missing_nodes::warn(self.session, &self.reading, &Filter::default()).await?;
             return Err(CliError::Message(format!(
                 "no node has an event for this credential ({name}). Retention has deleted the \
-                 event, a removed node or another cluster signed it, it is a server's own SVID, or it was changed"
+                 event, a node whose log is lost or another cluster signed it, it is a server's own SVID, or it was changed"
             )));
         };
         let mut chain = vec![Link {
@@ -401,7 +401,7 @@ fn step(event: &Value) -> String {
             format!(
                 "{} by {} ({how}, log index {})",
                 of("action"),
-                of("actor"),
+                pretty::actor(event),
                 of("log_index")
             )
         }

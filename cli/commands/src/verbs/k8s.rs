@@ -30,6 +30,9 @@ pub struct K8sValidate {
     /// Configuration file; variables in it are expanded
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
+    /// Skips the check if this variable is not set, because its Secret does not exist yet; can be repeated
+    #[arg(long = "optionalVariable", value_name = "NAME")]
+    pub optional_variables: Vec<String>,
 }
 
 /// `k8s create-secret`.
@@ -39,6 +42,12 @@ pub struct K8sCreateSecret {
     /// The Secret, as NAMESPACE/NAME
     #[arg(value_name = "SECRET")]
     pub secret: String,
+    /// Its key
+    #[arg(long, value_name = "NAME", default_value = "cluster-secret")]
+    pub key: String,
+    /// Fails instead if this PersistentVolumeClaim, in the same namespace, has keys that need an earlier passphrase; can be repeated
+    #[arg(long = "unlessSealed", value_name = "CLAIM")]
+    pub claims: Vec<String>,
 }
 
 /// `k8s check`.

@@ -12,7 +12,7 @@ use clap::Args;
     chancery init -restore chancery.age\n  \
     chancery init -trustDomain example.org -hsm 'pkcs11:token=chancery?module-path=/usr/lib/hsm.so'\n\n\
     It overwrites no file, and can be repeated after a failure.")]
-#[command(mut_group("ReplayFlags", |flags| flags.requires("restore")))]
+#[command(mut_group("RestoreFlags", |flags| flags.requires("restore")))]
 pub struct Init {
     /// Name of the trust domain; it cannot be changed later
     #[arg(
@@ -21,14 +21,14 @@ pub struct Init {
         required_unless_present = "restore"
     )]
     pub trust_domain: Option<String>,
-    /// Brings a cluster back from this full backup, with its settings and CA keys
+    /// Brings a cluster back from this backup, or from the newest one at this address of an object store
     #[arg(long, value_name = "FILE", group = "token", conflicts_with_all = ["per_node_keys", "wrappable_keys"])]
     pub restore: Option<PathBuf>,
-    /// Restores even without a key for a root that hosts trust. Every host must then join again
-    #[arg(long = "acceptNewRoots", requires = "restore")]
-    pub accept_new_roots: bool,
+    /// Restores the state as an exercise: with new roots, default settings and no parent, so that it disturbs nothing
+    #[arg(long, requires = "restore", conflicts_with = "hsm")]
+    pub drill: bool,
     #[command(flatten)]
-    pub replay: crate::ReplayFlags,
+    pub checks: crate::RestoreFlags,
     #[command(flatten)]
     pub node: NodeFlags,
 }

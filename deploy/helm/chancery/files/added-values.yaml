@@ -130,7 +130,10 @@
 # No marker: these are always added, because a missing server.enabled must never remove the servers.
 - marker: ''
   values:
+    dev: false
     production: false
+    backup: {existingSecret: '', store: ''}
+    recovery: {existingSecret: '', acceptNewRoots: false}
     image:
       architectures: {server: [], agent: []}
     externalAddress: ''

@@ -216,14 +216,6 @@ groups:
           summary: "The server has no quorum, and other servers may have newer state, so it refuses the polls of SPIRE's agents. An agent that reaches no other server cannot start or renew X.509-SVIDs."
           description: "Repair the network between the servers, or start the other voters. If they are lost for good, run `chancery cluster recover`."
           runbook_url: docs/concepts/guarantees.md#without-a-quorum
-      - alert: ChanceryLeftBehind
-        expr: max by (job) (chancery_condition{name="left_behind"}) == 1
-        for: 2m
-        labels: {severity: critical}
-        annotations:
-          summary: "The cluster was restored or recovered without this server."
-          description: "Stop the server, and run `chancery cluster rejoin -yes`. Then run `chancery invite server` on a running server, and `chancery join` here. If this server is listed in `cluster.peers`, it needs no invitation: just start it."
-          runbook_url: docs/runbooks/back-up-and-restore.md#if-a-node-of-the-old-cluster-starts-again
       - alert: ChanceryDiskStalled
         expr: max by (job) (chancery_condition{name="disk_stalled"}) == 1
         for: 5m
@@ -246,7 +238,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A server's last full backup failed or is incomplete, or the next one has been due for ten minutes."
-          description: "On that server, correct the cause and run `systemctl start chancery-backup.timer chancery-full-backup`."
+          description: "Correct the cause. The server then gets a new backup within minutes; with the package, `chancery-backup.timer` must be active for that."
+          runbook_url: docs/runbooks/back-up-and-restore.md#back-up
+      - alert: ChanceryBackupNotSent
+        expr: max by (job) (chancery_condition{name="backup_not_sent"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A server has failed for a minute to send its backup or its admin log to the object store."
+          description: "Check `backup.store`, the credentials and the store. The server tries again by itself."
           runbook_url: docs/runbooks/back-up-and-restore.md#back-up
       - alert: ChanceryBackupFailed
         expr: max by (job) (chancery_condition{name="backup_failed"}) == 1
@@ -254,7 +254,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A server could not finish a backup, or could not record its time, within the last minute."
-          description: "Check the server's log. Then run `systemctl start chancery-backup`, or `chancery backup save -file FILE`."
+          description: "Check the server's log, and repeat the backup."
           runbook_url: docs/runbooks/back-up-and-restore.md#back-up
       - alert: ChancerySigningStopped
         expr: max by (job) (chancery_condition{name="signing_stopped"}) == 1
@@ -384,6 +384,14 @@ groups:
           summary: "The servers share CA keys in files, and this server has not received one of them. It cannot sign with that key, and its full backups are incomplete."
           description: "It asks the other servers by itself. Check that they run, and that they can reach this server's peer address."
           runbook_url: docs/concepts/authorities.md#keys-in-files
+      - alert: ChanceryRootKeyLost
+        expr: max by (job) (chancery_condition{name="root_key_lost"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No server has the key of the root that signs, so the cluster issues no X.509-SVIDs. It creates no new root by itself, because nobody would trust that."
+          description: "Put the key files back and restart the server, or restore a full backup. If the key is lost for good, run `chancery rotate`, and distribute the new trust bundle."
+          runbook_url: docs/runbooks/back-up-and-restore.md#if-no-ca-key-is-left
       - alert: ChanceryFileKeysTrusted
         expr: max by (job) (chancery_condition{name="file_keys_trusted"}) == 1
         for: 5m
@@ -733,8 +741,8 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Audit events cannot be written. They are lost, or with `audit.on_failure = \"refuse\"` the server refuses calls."
-          description: "Free disk space for `audit.directory`, or correct its permissions. The server tries again every second."
+          summary: "Audit events cannot be written. If they are those of SVIDs, the server issues none to workloads, and agents use another server."
+          description: "Free disk space for `audit.directory`, or correct its permissions. The server continues by itself."
           runbook_url: docs/reference/audit.md#if-events-cannot-be-written
       - alert: ChanceryAuditCheckpointsFailing
         expr: max by (job) (chancery_condition{name="audit_checkpoints_failing"}) == 1
@@ -752,38 +760,38 @@ groups:
           summary: "A downstream server reports checkpoints with unknown keys for a cluster that attached with another SPIFFE ID. They are not kept."
           description: "If both IDs belong to one cluster, give all its servers the same ID and delete the entries of the other. Otherwise treat that server as compromised."
           runbook_url: docs/reference/audit.md#checkpoints-of-downstream-clusters
-      - alert: ChanceryAuditRetentionCut
-        expr: max by (job) (chancery_condition{name="audit_retention_cut"}) == 1
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "Audit events were deleted before their time within the last hour, to leave room for the store on the same disk."
-          description: "Enlarge the disk, lower `audit.issuance.max_size_mib`, or move `audit.directory` to another disk."
-          runbook_url: docs/reference/audit.md#retention
       - alert: ChanceryAuditLogTooSmall
         expr: max by (job) (chancery_condition{name="audit_log_too_small"}) == 1
-        for: 5m
-        labels: {severity: warning}
+        for: 2m
+        labels: {severity: critical}
         annotations:
-          summary: "Within the last day, a log reached its `max_size_mib` and lost events that were younger than its `max_age`."
-          description: "Find who writes so much with `chancery audit tail`. If the load is normal, raise `max_size_mib`, or export the log and lower `max_age`."
+          summary: "Within the last day, a log reached its size limit and lost events that were younger than its `max_age`."
+          description: "Find who writes so much with `chancery audit tail`. If the load is normal, enlarge the disk or raise `max_size_mib`, or archive the log and lower `max_age`."
           runbook_url: docs/reference/audit.md#retention
       - alert: ChanceryAuditDiskLow
         expr: max by (job) (chancery_condition{name="audit_disk_low"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of the audit log is nearly full. Soon old events are deleted early, or new ones cannot be written."
-          description: "Enlarge the disk, or export old events and lower `max_size_mib` of the logs."
-          runbook_url: docs/reference/audit.md#retention
-      - alert: ChanceryAuditAdminLogCut
-        expr: max by (job) (chancery_condition{name="audit_admin_log_cut"}) == 1
+          summary: "The disk of the audit log is nearly full. When the log has used up its reserve, the server issues no SVIDs to workloads."
+          description: "Enlarge the disk, or delete other files on it. Delete nothing in the audit directory."
+          runbook_url: docs/reference/audit.md#if-the-disk-fills-up
+      - alert: ChanceryAuditReserveMissing
+        expr: max by (job) (chancery_condition{name="audit_reserve_missing"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Records of changes were deleted before their time within the last day, because the store would have stopped taking writes."
-          description: "Export the `admin` log. Enlarge the disk, or move `audit.directory` to another disk."
-          runbook_url: docs/reference/audit.md#retention
+          summary: "Since its upgrade, the server has not had room for the reserve of its audit log. Until it has, it issues SVIDs even if their events are lost."
+          description: "Enlarge the disk of `audit.directory`, or delete other files on it."
+          runbook_url: docs/reference/audit.md#if-the-disk-fills-up
+      - alert: ChanceryAuditCopyFailing
+        expr: max by (job) (chancery_condition{name="audit_copy_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A server cannot keep its copy of another server's audit log. If that other server is lost, its latest events are lost too."
+          description: "Free disk space on the server that reports this. If the copy is damaged, move the folder that the message names out of the audit directory."
+          runbook_url: docs/reference/audit.md#copies-on-other-servers
       - alert: ChanceryAuditDamaged
         expr: max by (job) (chancery_condition{name="audit_damaged"}) == 1
         for: 2m
@@ -838,7 +846,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Several hosts have the same name, and so the same identities, but nobody has asked for a group. Releases before 0.6.0 allowed that."
-          description: "If all of them are yours and in use, run `chancery host group NAME`. Otherwise run `chancery host remove` for the others."
+          description: "If all of them are yours and in use, run `chancery host group NAME`. Otherwise run `chancery host remove NAME` for each other one, with its name in `host list`."
           runbook_url: docs/guides/hosts.md#groups
       - alert: ChanceryHostKeyCopied
         expr: max by (job) (chancery_condition{name="host_key_copied"}) == 1
@@ -846,7 +854,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A machine has presented the lasting key of a host that has renewed its SVID since. So a second machine has a copy of the host's disk, or the disk was set back."
-          description: "Find out which machine that is. If it is not yours, run `chancery lock -host NAME`: either of the two may be the thief's."
+          description: "Find out which machine that is. If it is not yours, run `chancery lock -host NAME -reason TEXT`: either of the two may be the thief's."
           runbook_url: docs/runbooks/a-stolen-host.md
       - alert: ChanceryStolenServer
         expr: max by (job) (chancery_condition{name="stolen_server"}) == 1
@@ -944,6 +952,22 @@ groups:
           summary: "The key set of OIDC discovery has 80 keys or more. AWS and Microsoft Entra ID read at most 100."
           description: "Give each cluster its own issuer and set `oidc.own_keys_only`, or revoke old JWT authorities."
           runbook_url: docs/reference/oidc.md#size-of-the-key-set
+      - alert: ChanceryClusterNotFounded
+        expr: max by (job) (chancery_condition{name="cluster_not_founded"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The servers in Kubernetes have no data, and form no new cluster: another one was here before, or they have no key for backups."
+          description: "Restore the former cluster, or start anew, as the cause says."
+          runbook_url: docs/runbooks/recovery-on-kubernetes.md#if-the-servers-stand-by
+      - alert: ChanceryVolumeNotProtected
+        expr: max by (job) (chancery_condition{name="volume_not_protected"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A server cannot annotate its PersistentVolumeClaim, so Argo CD may delete it."
+          description: "Allow the servers' service account to patch the claim, as the chart does."
+          runbook_url: docs/reference/helm-chart.md#members-and-volumes
       - alert: ChanceryBundleNotPublished
         expr: max by (job) (chancery_condition{name="bundle_not_published"}) == 1
         for: 5m
@@ -1022,7 +1046,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last reload found a changed setting that takes effect only at a restart. The server still uses the old value."
-          description: "Restart the reporting servers one after the other, with `systemctl restart chancery`. Or undo the change, and run `chancery config reload`."
+          description: "Restart the reporting servers one after the other. Or undo the change, and run `chancery config reload`."
           runbook_url: docs/guides/settings.md
       - alert: ChanceryListenerMissing
         expr: max by (job) (chancery_condition{name="listener_missing"}) == 1

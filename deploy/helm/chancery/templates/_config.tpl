@@ -28,7 +28,7 @@ downwardAPI: {items: [{path: {{ $file }}, fieldRef: {fieldPath: "metadata.annota
 
 {{/* What `chancery init` sets. A parent cannot revoke the CA certificate of a department, so that is short-lived. */}}
 {{- define "chancery.production" -}}
-{{- if .Values.production }}
+{{- if or .Values.production .Values.backup.existingSecret }}
 issuance: {ca_ttl: {{ if and .Values.department.existingSecret (not .Values.department.isolated) }}168h{{ else }}8760h{{ end }}}
 agents: {return_within: 720h}
 {{- end }}
@@ -68,7 +68,7 @@ keys:
   {{- if eq $keys.backend "disk" }}
   disk:
     directory: /var/lib/chancery/keys
-    {{- if $keys.existingSecret }}
+    {{- if include "chancery.keysSecret" . }}
     passphrase_file: /run/secrets/chancery/passphrase
     {{- end }}
   {{- else }}
@@ -78,6 +78,19 @@ keys:
     token_label: {{ quote $keys.pkcs11.tokenLabel }}
     pin_file: /run/secrets/chancery/pin
   {{- end }}
+{{- with .Values.backup }}
+backup:
+  directory: /var/lib/chancery/backups
+  keep: {{ .keep | default 14 }}
+  # Only servers without data need it, so an upgrade changes nothing.
+  require_key: {{ not $.Values.dev }}
+  {{- if .existingSecret }}
+  key_file: /run/secrets/chancery/backup-key
+  {{- end }}
+  {{- with .store }}
+  store: {{ quote . }}
+  {{- end }}
+{{- end }}
 # An agent's ID names its node, so each node that is replaced leaves one behind.
 agents: {prune_expired_for: 24h}
 node_attestors:
@@ -92,7 +105,7 @@ node_attestors:
       {{- end }}
 {{ include "chancery.recoveryConfig" . }}
 kubernetes:
-  stateful_set: {name: "{{ .Release.Namespace }}/{{ $name }}-server"}
+  stateful_set: {name: "{{ .Release.Namespace }}/{{ $name }}-server", claim: "{{ .Release.Namespace }}/data-${POD_NAME}"}
   bundle_config_maps:
     {{- range $namespaces }}
     - name: {{ . }}/{{ $name }}-bundle
@@ -220,6 +233,9 @@ workload_attestor:
 {{- end }}
 {{- if dig "kubernetes" "bundle_config_maps" nil $config | kindIs "slice" }}
 {{- printf $replaced "kubernetes.bundle_config_maps" "extraBundleConfigMaps" }}
+{{- end }}
+{{- if and .Values.backup.existingSecret (not .Values.backup.store) }}
+WARNING: full backups stay on the servers' volumes. To survive the loss of all volumes, set backup.store.
 {{- end }}
 {{- if dig "cluster" "peers" nil $config | kindIs "slice" }}
 WARNING: server.config.cluster.peers replaces the chart's list of the first three pods.

@@ -56,6 +56,19 @@ metadata:
 {{ .Values.server.existingSecret | default (printf "%s-%s" (include "chancery.fullname" .) (.Values.gitOps | ternary "cluster-secret" "server")) }}
 {{- end }}
 
+{{/* Name of the Secret with the PIN or the passphrase of the CA keys; empty if they have none. */}}
+{{- define "chancery.keysSecret" -}}
+{{- $isGenerated := and .Values.backup.existingSecret (eq .Values.server.keys.backend "disk") -}}
+{{ .Values.server.keys.existingSecret | default ($isGenerated | empty | ternary "" (printf "%s-passphrase" (include "chancery.fullname" .))) }}
+{{- end }}
+
+{{/* The names of the servers' claims, as JSON. They do not depend on the number of replicas, so that scaling needs no new permission. */}}
+{{- define "chancery.claims" -}}
+{{- $names := list -}}
+{{- range until 7 }}{{ $names = printf "data-%s-server-%d" (include "chancery.fullname" $) . | append $names }}{{ end -}}
+{{ toJson $names }}
+{{- end }}
+
 {{/* The values of a component. */}}
 {{- define "chancery.values" -}}
 {{ get (first .).Values (last . | replace "csi-driver" "csiDriver") | toJson }}

@@ -7,8 +7,17 @@ recovery:
   cluster_id: {{ quote $values.clusterID }}
   node: {{ printf $address (int $values.pod) }}
   {{- with $values.backup }}
+  {{- if contains "://" . }}
+  backup_address: {{ quote . }}
+  {{- else }}
   backup_file: /var/lib/chancery/{{ . }}
   {{- end }}
+  {{- if not (hasSuffix ".backup" .) }}
+  {{- $_ := required "a full backup needs recovery.existingSecret, a Secret with the key `recovery-key`" $values.existingSecret }}
+  recovery_key_file: /run/secrets/chancery/recovery-key
+  {{- end }}
+  {{- end }}
+  accept_new_roots: {{ $values.acceptNewRoots | default false }}
   short_store: {{ $values.shortStore | default false }}
   {{- with untilStep 3 (int .Values.server.replicas) 1 }}
   other_peers:

@@ -69,7 +69,7 @@ spec:
                 - {name: work, mountPath: /work, readOnly: true}
                 - {name: backups, mountPath: /backups}
 {{- $recovery := .Values.recovery | default dict }}
-{{- if $recovery.backup }}
+{{- if hasSuffix ".backup" ($recovery.backup | default "") }}
 {{- $pod := include "chancery.backupPod" . }}
 {{- $container := include "chancery.kubectlContainer" . }}
 {{- $labels := include "chancery.jobLabels" $backup }}
@@ -130,6 +130,6 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: The last scheduled backup did not succeed.
-            runbook_url: {{ .Values.monitoring.docsUrl }}/runbooks/recovery-on-kubernetes.md#scheduled-backups
+            runbook_url: {{ .Values.monitoring.docsUrl }}/runbooks/recovery-on-kubernetes.md#backups-of-the-state
 {{- end }}
 {{- end }}

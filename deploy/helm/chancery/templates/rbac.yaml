@@ -70,6 +70,7 @@ rules:
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-bundle], verbs: [patch]}
   {{- if .Values.server.enabled }}
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}-server], verbs: [get]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: {{ include "chancery.claims" . }}, verbs: [patch]}
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

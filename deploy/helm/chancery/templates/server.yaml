@@ -7,6 +7,17 @@
 {{- if le (mul 2 $values.replicas) (int64 $running) }}
 {{- fail "server.replicas: the remaining servers would be no majority; scale down by two at a time" }}
 {{- end }}
+{{- /* Only a real installation can tell. After `helm template`, servers without data wait for the same values. */}}
+{{- if and .Release.IsInstall (not $set) (not .Values.dev) (not .Values.backup.existingSecret) (lookup "v1" "Namespace" "" "kube-system") }}
+{{- if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (include "chancery.claims" . | fromJsonArray | first)) }}
+{{- fail "a new cluster needs backup.existingSecret, so that it can be restored; see docs/guides/kubernetes.md. For a test, set dev=true" }}
+{{- end }}
+{{- end }}
+{{- with dig "spec" "template" "metadata" "annotations" "chancery.toml" "" $set | regexFind `(?m)^trust_domain = .*` }}
+{{- if ne (trimPrefix "trust_domain = " . | trimAll `"'`) (include "chancery.serverSettings" $ | fromJson).trust_domain }}
+{{- fail (printf "trustDomain cannot be changed: the servers have %s. For another trust domain, install another release" .) }}
+{{- end }}
+{{- end }}
 {{- $departmentOf := .Values.department.existingSecret | empty | ternary "" .Values.trustDomain }}
 {{- range dig "spec" "volumeClaimTemplates" list $set }}
 {{- if ne $departmentOf (dig "metadata" "annotations" "chancery/department-trust-domain" "" .) }}
@@ -80,6 +91,12 @@ spec:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {{ include "chancery.configDigest" $server }}
+            - {name: TMPDIR, value: /run/chancery-tmp}
+            {{- with .Values.backup.existingSecret }}
+            {{- range $variable := list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
+            - {name: {{ $variable }}, valueFrom: {secretKeyRef: {name: {{ quote $.Values.backup.existingSecret }}, key: {{ $variable }}, optional: true}}}
+            {{- end }}
+            {{- end }}
             {{- with $values.keys.pkcs11.p11KitSocket }}
             - name: P11_KIT_SERVER_ADDRESS
               value: {{ printf "unix:path=%s" . | quote }}
@@ -116,6 +133,7 @@ spec:
             - {name: config, mountPath: /etc/chancery, readOnly: true}
             - {name: secrets, mountPath: /run/secrets/chancery, readOnly: true}
             - {name: admin-socket, mountPath: /run/chancery}
+            - {name: chancery-tmp, mountPath: /run/chancery-tmp}
             {{- if .Values.department.existingSecret }}
             # A folder, because a subPath would not receive the next enrolment.
             - {name: department-enrolment, mountPath: /run/secrets/enrolment, readOnly: true}
@@ -135,9 +153,16 @@ spec:
           projected:
             defaultMode: 0440
             sources:
-              {{- range list (include "chancery.clusterSecret" .) $values.keys.existingSecret | compact | uniq }}
+              {{- range list (include "chancery.clusterSecret" .) (include "chancery.keysSecret" .) | compact | uniq }}
               - secret: {name: {{ quote . }}}
               {{- end }}
+              {{- with .Values.backup.existingSecret }}
+              - secret: {name: {{ quote . }}, items: [{key: backup-key, path: backup-key}]}
+              {{- end }}
+              {{- with and .Values.recovery.backup .Values.recovery.existingSecret }}
+              - secret: {name: {{ quote . }}, items: [{key: recovery-key, path: recovery-key}]}
+              {{- end }}
+        - {name: chancery-tmp, emptyDir: {}}
         - name: admin-socket
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
         {{- with .Values.department.existingSecret }}

@@ -26,11 +26,21 @@ spec:
         {{- if .Values.server.enabled }}
         - name: validate
           {{- include "chancery.container" (list . "chancery") | nindent 10 }}
-          args: [k8s, validate, -config, /etc/chancery/chancery.toml]
+          {{- /* Argo CD runs this before its first sync too, when the Secrets of extraObjects do not exist yet. */}}
+          {{- $arguments := list "k8s" "validate" "-config" "/etc/chancery/chancery.toml" }}
+          {{- $variables := deepCopy .Values.server.extraEnv }}
+          {{- range $variables }}
+          {{- $variable := .name }}
+          {{- with (.valueFrom).secretKeyRef | default (.valueFrom).configMapKeyRef }}
+          {{- $_ := set . "optional" true }}
+          {{- $arguments = concat $arguments (list "-optionalVariable" $variable) }}
+          {{- end }}
+          {{- end }}
+          args: {{ toJson $arguments }}
           env:
             - {name: POD_NAME, value: {{ include "chancery.fullname" . }}-server-0}
             - {{ include "chancery.configDigest" (list . "server") }}
-            {{- range .Values.server.extraEnv }}
+            {{- range $variables }}
             - {{ toJson . }}
             {{- end }}
           resources: {{ toJson .Values.server.resources }}

@@ -26,6 +26,9 @@
 {{- if and .ingress.enabled (not .enabled) }}{{ fail (printf "%s.ingress.enabled needs %s.enabled" $endpoint $endpoint) }}{{ end }}
 {{- end }}
 {{- end }}
+{{- if and .Values.backup.store (not .Values.backup.existingSecret) }}
+{{- fail "backup.store needs backup.existingSecret, because everything there is encrypted" }}
+{{- end }}
 {{- $department := .Values.department }}
 {{- if and $department.existingSecret (not $department.prefix) (not $department.isolated) }}
 {{- fail "department.existingSecret needs department.prefix, such as /shop, or department.isolated=true; see `chancery department show` at the parent" }}
@@ -49,7 +52,7 @@
 {{- fail "agent.trustBundle must be the output of `chancery bundle show`; pass it with --set-file agent.trustBundle=FILE" }}
 {{- end }}
 {{- end }}
-{{- range list "oidc.enabled" "federation.enabled" "admin.enabled" "backup.schedule" "recovery.clusterID" "department.existingSecret" }}
+{{- range list "oidc.enabled" "federation.enabled" "admin.enabled" "backup.schedule" "backup.existingSecret" "recovery.clusterID" "department.existingSecret" }}
 {{- if get (splitList "." . | first | get $.Values | default dict) (splitList "." . | last) }}
 {{- fail (printf "%s needs server.enabled=true; configure it where the servers run" .) }}
 {{- end }}

@@ -148,5 +148,9 @@ impl SegmentCopy {
 }
 
 pub(super) fn lines(events: &[u8]) -> impl Iterator<Item = &[u8]> {
-    events.split_inclusive(|byte| *byte == b'\n')
+    let mut rest = events;
+    std::iter::from_fn(move || {
+        let length = memchr::memchr(b'\n', rest).map_or(rest.len(), |at| at + 1);
+        rest.split_off(..length).filter(|line| !line.is_empty())
+    })
 }

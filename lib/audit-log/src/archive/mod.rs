@@ -7,6 +7,7 @@
 //! continues in `node-ID.2`, and so on: each directory is an unbroken chain.
 
 mod copy;
+pub(crate) mod parts;
 mod source;
 
 use std::fs;
@@ -54,17 +55,15 @@ impl Archive {
     /// # Errors
     /// The copy cannot be read, or its last segment is damaged.
     pub fn open(root: &Path, node: &Writer, log: LogName) -> io::Result<Self> {
-        let home = root.join(&node.cluster).join(format!("node-{}", node.node));
         let mut archive = Self {
-            home,
+            home: parts::home(root, node),
             log,
-            part: 1,
+            part: parts::of_log(root, node, log)?
+                .pop()
+                .map_or(1, |last| last.number),
             last: None,
             next: None,
         };
-        while !segments(&archive.log_dir(archive.part + 1))?.is_empty() {
-            archive.part += 1;
-        }
         let log_dir = archive.log_dir(archive.part);
         if let Some(segment) = segments(&log_dir)?.pop() {
             let last = SegmentCopy::open(&SegmentDir::new(&log_dir, segment))?;

@@ -91,6 +91,9 @@ fn add_events(dir: &SegmentDir, piece: &mut Piece) -> io::Result<()> {
     if !piece.is_newest && !dir.finished_path().exists() {
         piece.size = piece.size.max(dir.size()?);
     }
+    if piece.at.index >= piece.size {
+        return Ok(());
+    }
     let (mut index, mut bundle) = (piece.at.index, Vec::new());
     for number in index / WIDTH..piece.size.div_ceil(WIDTH) {
         dir.read_bundle(number, &mut bundle)?;

@@ -46,10 +46,11 @@ fn retain_only_protected_events_keeps_the_newest_without_a_gap() {
     let (home, log, kept) = flooded(|_| true);
     let events = home.having("/w/");
     assert!(events[0].contains(&format!("/w/{}\"", 32_000 - events.len())));
-    while log.make_room(at(40)).unwrap() {
-        assert_eq!(problems(&report(&[&home], &kept)), [""; 0]);
-    }
-    assert_eq!(log.removable_bytes().unwrap(), 0);
+    assert_eq!(problems(&report(&[&home], &kept)), [""; 0]);
+    log.set_max_bytes(0);
+    log.retain(at(40), at(40)).unwrap();
+    assert!(home.having("/w/").len() < events.len());
+    assert_eq!(problems(&report(&[&home], &kept)), [""; 0]);
 }
 
 #[test]

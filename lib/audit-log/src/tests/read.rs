@@ -184,7 +184,9 @@ fn page_after_retention_passed_the_position_warns() {
     let segment = home.records(LogName::Admin, &Filter::default())[0]
         .origin
         .segment;
-    home.log(1, LogName::Admin).make_room(at(5)).unwrap();
+    let log = home.log(1, LogName::Admin);
+    log.set_max_bytes(0);
+    log.retain(at(5), at(5)).unwrap();
     let position = |index| Start::At(crate::read::Position { segment, index });
     assert_eq!(
         warnings(position(600)),

@@ -222,8 +222,6 @@ fn retain_clock_far_ahead_deletes_nothing() {
     );
     log.retain(at(900 * DAY), at(10)).unwrap();
     assert_eq!(home.segments().len(), 3);
-    assert!(log.make_room(at(10)).unwrap());
-    assert_eq!(home.having("\"reason\":\"disk_space\"").len(), 1);
     assert_eq!(home.problems(), [""; 0]);
 }
 
@@ -267,7 +265,8 @@ fn page_after_a_date_far_ahead_does_not_call_kept_events_deleted() {
     let log = home.log(1, LogName::Admin);
     log.append(at(400 * DAY), &svids(1..2)).unwrap();
     log.append(at(5), &svids(2..3)).unwrap();
-    assert!(log.make_room(at(6)).unwrap());
+    log.set_max_bytes(0);
+    log.retain(at(6), at(6)).unwrap();
     for (since, warnings) in [(4, 1), (5, 0)] {
         let filter = Filter {
             since: Some(at(since)),

@@ -10,7 +10,7 @@ use super::{LogReport, Run};
 use crate::checkpoint::encode_hash;
 use crate::event::{Head, Link, recovered_events};
 use crate::layout::{SegmentDir, segments};
-use crate::{LogName, Origin, PublicKey, SegmentName, Timestamp, Writer};
+use crate::{LogName, Origin, PublicKey, SegmentName, Writer, copies};
 
 /// Events after which progress is reported.
 const PROGRESS_EVERY: u64 = 1 << 16;
@@ -18,6 +18,8 @@ const PROGRESS_EVERY: u64 = 1 << 16;
 /// A log that was checked.
 pub(super) struct Chain {
     pub(super) log: LogName,
+    /// It is another server's copy, which has a retention of its own. It never counts as the node's own log.
+    pub(super) is_copy: bool,
     /// The segments up to the last one with a signature, oldest first.
     pub(super) origins: Vec<Origin>,
     /// The segments after them. Anybody could have added those.
@@ -65,6 +67,7 @@ impl Run<'_> {
         let names = segments(&log_dir)?;
         let mut chain = Chain {
             log,
+            is_copy: copies::is_copy(directory),
             origins: Vec::new(),
             unsigned: Vec::new(),
             extracts: None,
@@ -101,6 +104,10 @@ impl Run<'_> {
                 },
             }
             previous = checked;
+        }
+        if chain.is_copy {
+            chain.deleted_through = chain.deleted_through.max(chain.before_oldest);
+            chain.known_deleted_through = chain.known_deleted_through.max(chain.before_oldest);
         }
         if let Some(linked) = chain
             .before_oldest
@@ -171,7 +178,7 @@ impl Run<'_> {
         }
         report.add(&key.writer, &checked);
         report.last = last
-            .map(|index| last_time(dir, index))
+            .map(|index| dir.last_time(index))
             .transpose()?
             .flatten();
         chain.unsigned.push(origin.clone());
@@ -303,12 +310,4 @@ impl Run<'_> {
             format!("segment {segment} is missing, and retention did not delete it"),
         );
     }
-}
-
-/// Time of the last event of the bundle that has `index`.
-fn last_time(dir: &SegmentDir, index: u64) -> io::Result<Option<Timestamp>> {
-    let mut bundle = Vec::new();
-    dir.read_bundle(index / crate::merkle::WIDTH, &mut bundle)?;
-    let last = crate::bundle::frames(&bundle).last();
-    Ok(last.and_then(|last| Head::of(last.event)?.time()))
 }

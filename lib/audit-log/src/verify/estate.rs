@@ -109,14 +109,21 @@ impl Run<'_> {
             .map(|(one, _)| one.writer.cluster.clone())
             .collect();
         for writer in known {
-            if self.signed().any(|origin| origin.writer == writer)
-                || !self.has_cluster(&writer.cluster)
-            {
+            let is_signed_in = |copy: bool| {
+                let chains = self
+                    .chains
+                    .iter()
+                    .filter(|(_, chain)| chain.is_copy == copy);
+                let mut origins = chains.flat_map(|(_, chain)| &chain.origins);
+                origins.any(|origin| origin.writer == writer)
+            };
+            if is_signed_in(false) || !self.has_cluster(&writer.cluster) {
                 continue;
             }
             let has_left =
                 self.members.get(&writer) == Some(&true) || ended.contains(&writer.cluster);
             let text = match self.keys.contains_key(&writer) {
+                _ if is_signed_in(true) => "its logs are missing, except for another server's copy",
                 true => "its signed logs are missing",
                 false => "its logs are missing",
             };

@@ -62,7 +62,7 @@ impl Run<'_> {
                 None => found.is_none(),
                 Some(_) => chain.first_extracts.contains(&found),
             };
-        if found != chain.extracts && !is_of_archive {
+        if found != chain.extracts && !is_of_archive && !chain.is_copy {
             let text = "these are not the extracts that the node signed: one was added, removed or changed";
             self.problem(&folder.0, text.to_owned());
         }

@@ -47,7 +47,7 @@ impl Log {
         Ok(Old {
             name,
             bytes: file.len().next_multiple_of(BLOCK_BYTES),
-            ended: self.retention.latest_end(name),
+            ended: self.retention().latest_end(name),
         })
     }
 

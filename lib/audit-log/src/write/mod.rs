@@ -12,7 +12,9 @@ mod segment;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 pub use self::recover::Recovery;
 pub use self::retention::Retention;
@@ -33,7 +35,8 @@ pub struct Log {
     dir: PathBuf,
     name: LogName,
     key: Arc<SigningKey>,
-    retention: Retention,
+    max_bytes: AtomicU64,
+    max_age: Duration,
     /// See [`Log::protecting`].
     is_protected: Option<fn(&[u8]) -> bool>,
     /// Held during the slow methods. It is locked before `state`.
@@ -68,7 +71,8 @@ impl Log {
             dir: directory.join(name.as_str()),
             name,
             key,
-            retention,
+            max_bytes: AtomicU64::new(retention.bytes),
+            max_age: retention.age,
             is_protected: None,
             sizes: Mutex::default(),
             state: Mutex::default(),
@@ -111,7 +115,7 @@ impl Log {
         self.recover()?;
         let must_end = |open: &Segment| {
             now.micros() < open.last_time.micros() - CLOCK_STEP_MICROS
-                || open.bytes() > self.retention.segment_bytes() + OVERGROWN_BYTES
+                || open.bytes() > self.retention().segment_bytes() + OVERGROWN_BYTES
         };
         let must_end = self.state().open.as_ref().is_some_and(must_end);
         if must_end {
@@ -165,6 +169,12 @@ impl Log {
         self.flush(&self.sizes(), Some(&self.key))
     }
 
+    /// Disk space that the next [`Log::sign`] needs for hashes and for its copy of the last events, beside a few
+    /// small files.
+    pub fn signing_bytes(&self) -> u64 {
+        self.state().open.as_ref().map_or(0, Segment::signing_bytes)
+    }
+
     /// Whether the files of an open segment were found deleted since the last call. Only one of the
     /// threads that write gets the error.
     pub fn take_loss(&self) -> bool {
@@ -204,8 +214,8 @@ impl Log {
     /// As [`Log::finish_segment`].
     pub fn rotate(&self, now: Timestamp) -> io::Result<bool> {
         let is_due = |open: &Segment| {
-            open.bytes() >= self.retention.segment_bytes()
-                || now.micros() - open.first_time.micros() >= self.retention.segment_micros()
+            open.bytes() >= self.retention().segment_bytes()
+                || now.micros() - open.first_time.micros() >= self.retention().segment_micros()
         };
         let is_due = self.state().open.as_ref().is_some_and(is_due);
         if is_due {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Log;
@@ -62,23 +63,23 @@ impl Log {
         let (found, newest_bytes) = self.measure(sizes)?;
         let mut extracts = self.extracts()?;
         // The newest segment may still grow to its full size.
-        let room = self.retention.segment_bytes().max(newest_bytes);
-        let room = self.retention.bytes.saturating_sub(room);
+        let room = self.retention().segment_bytes().max(newest_bytes);
+        let room = self.retention().bytes.saturating_sub(room);
         let oldest_kept = trusted_now
             .micros()
-            .saturating_sub(micros(self.retention.age));
+            .saturating_sub(micros(self.retention().age));
         let is_young = |old: &Old| old.ended.micros() > oldest_kept;
         let (mut count, mut dropped, mut is_cut) = (0, 0, false);
         let bytes = loop {
             let extracted = total(&extracts[dropped..]);
             let bytes = extracted + total(&found[count..]);
             match (extracts.get(dropped), found.get(count)) {
-                (Some(old), _) if !is_young(old) || extracted > self.retention.bytes / 2 => {
+                (Some(old), _) if !is_young(old) || extracted > self.retention().bytes / 2 => {
                     dropped += 1
                 }
                 (_, Some(old)) if !is_young(old) => count += 1,
                 (_, Some(old)) if bytes > room => {
-                    extracts.extend(self.extract_if_room(sizes, old.name)?);
+                    extracts.extend(self.extract(sizes, old.name)?);
                     count += 1;
                     is_cut = true;
                 }
@@ -106,38 +107,27 @@ impl Log {
         self.state().cut_at.take()
     }
 
-    /// Deletes the oldest segment whatever the retention says, because the disk is nearly full.
-    /// Protected events go last. Returns whether there was anything to delete.
-    ///
-    /// # Errors
-    /// As [`Log::retain`].
-    pub fn make_room(&self, now: Timestamp) -> io::Result<bool> {
-        let sizes = &mut *self.sizes();
-        let ((mut found, _), mut extracts) = (self.measure(sizes)?, self.extracts()?);
-        found.truncate(1);
-        if let Some(old) = found.first() {
-            extracts.extend(self.extract_if_room(sizes, old.name)?);
-        }
-        let dropped = usize::from(found.is_empty() && !extracts.is_empty());
-        self.delete(sizes, &found, extracts.split_at(dropped), "disk_space", now)?;
-        Ok(found.len() + dropped > 0)
-    }
-
-    /// The disk space that [`Log::make_room`] can free in all.
+    /// The disk space of the log.
     ///
     /// # Errors
     /// The segments cannot be listed.
-    pub fn removable_bytes(&self) -> io::Result<u64> {
+    pub fn bytes(&self) -> io::Result<u64> {
         let sizes = &mut *self.sizes();
-        Ok(total(&self.measure(sizes)?.0) + total(&self.extracts()?))
+        let (found, newest_bytes) = self.measure(sizes)?;
+        Ok(total(&found) + newest_bytes + total(&self.extracts()?))
     }
 
-    /// A disk that is full must still be able to get room.
-    fn extract_if_room(&self, sizes: &mut Sizes, name: SegmentName) -> io::Result<Option<Old>> {
-        match self.extract(sizes, name) {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(None),
-            extracted => extracted,
+    /// The limits in force.
+    pub fn retention(&self) -> Retention {
+        Retention {
+            bytes: self.max_bytes.load(Ordering::Relaxed),
+            age: self.max_age,
         }
+    }
+
+    /// Changes the size limit, for example because the disk has grown.
+    pub fn set_max_bytes(&self, bytes: u64) {
+        self.max_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// All segments but the newest, oldest first, and the disk space of the newest. That one is never
@@ -155,7 +145,7 @@ impl Log {
             }
             let text = read_small(&SegmentDir::new(&self.dir, name).finished_path())?;
             let stated = leading_number(&text.unwrap_or_default()).map(|(bytes, _)| bytes);
-            let bytes = stated.map_or(self.retention.segment_bytes(), |b| b.min(1 << 32));
+            let bytes = stated.map_or(self.retention().segment_bytes(), |b| b.min(1 << 32));
             sizes.insert(name, bytes);
             Ok(bytes)
         };
@@ -170,7 +160,7 @@ impl Log {
             found.push(Old {
                 name: *name,
                 bytes: bytes(*name)?,
-                ended: next_began.max(self.retention.latest_end(*name)),
+                ended: next_began.max(self.retention().latest_end(*name)),
             });
         }
         found.reverse();

@@ -135,6 +135,12 @@ impl Segment {
         events + size * size_of::<Hash>() as u64 + size / WIDTH * FILE_OVERHEAD + SEGMENT_OVERHEAD
     }
 
+    /// See [`super::Log::signing_bytes`].
+    pub(super) fn signing_bytes(&self) -> u64 {
+        let hashes = self.unwritten.len() as u64 * WIDTH * size_of::<Hash>() as u64;
+        hashes + self.bundle.len() as u64
+    }
+
     pub(super) fn link(&self) -> Link {
         Link {
             segment: self.origin.segment.to_string(),

@@ -65,6 +65,10 @@ kinds! {
         meaning: "The servers share CA keys in files, and this server has not received one of them. It cannot sign with that key, and its full backups are incomplete.",
         remedy: "It asks the other servers by itself. Check that they run, and that they can reach this server's peer address.",
         runbook: "concepts/authorities.md#keys-in-files";
+    ROOT_KEY_LOST: "root_key_lost", Critical,
+        meaning: "No server has the key of the root that signs, so the cluster issues no X.509-SVIDs. It creates no new root by itself, because nobody would trust that.",
+        remedy: "Put the key files back and restart the server, or restore a full backup. If the key is lost for good, run `chancery rotate`, and distribute the new trust bundle.",
+        runbook: "runbooks/back-up-and-restore.md#if-no-ca-key-is-left";
     FILE_KEYS_TRUSTED: "file_keys_trusted", Warning,
         meaning: "The server uses an HSM, but authorities whose keys were in files are still trusted. Anyone with a copy of those files and their passphrase can sign.",
         remedy: "Finish the move to the HSM as the cause says. Keep `[keys.disk]` in the configuration until then.",

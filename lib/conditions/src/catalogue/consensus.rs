@@ -27,10 +27,6 @@ kinds! {
         remedy: "Repair the network between the servers, or start the other voters. If they are lost for good, run `chancery cluster recover`.",
         runbook: "concepts/guarantees.md#without-a-quorum";
 
-    LEFT_BEHIND: "left_behind", Critical,
-        meaning: "The cluster was restored or recovered without this server.",
-        remedy: "Stop the server, and run `chancery cluster rejoin -yes`. Then run `chancery invite server` on a running server, and `chancery join` here. If this server is listed in `cluster.peers`, it needs no invitation: just start it.",
-        runbook: "runbooks/back-up-and-restore.md#if-a-node-of-the-old-cluster-starts-again";
     DISK_STALLED: "disk_stalled", Warning,
         meaning: "A write to the disk of a server takes longer than twice the election timeout. The server leaves leadership to voters with faster disks.",
         remedy: "Check the disk of the data directory.",
@@ -41,10 +37,14 @@ kinds! {
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-is-full";
     FULL_BACKUP_MISSING: "full_backup_missing", Warning,
         meaning: "A server's last full backup failed or is incomplete, or the next one has been due for ten minutes.",
-        remedy: "On that server, correct the cause and run `systemctl start chancery-backup.timer chancery-full-backup`.",
+        remedy: "Correct the cause. The server then gets a new backup within minutes; with the package, `chancery-backup.timer` must be active for that.",
+        runbook: "runbooks/back-up-and-restore.md#back-up";
+    BACKUP_NOT_SENT: "backup_not_sent", Warning,
+        meaning: "A server has failed for a minute to send its backup or its admin log to the object store.",
+        remedy: "Check `backup.store`, the credentials and the store. The server tries again by itself.",
         runbook: "runbooks/back-up-and-restore.md#back-up";
     BACKUP_FAILED: "backup_failed", Warning,
         meaning: "A server could not finish a backup, or could not record its time, within the last minute.",
-        remedy: "Check the server's log. Then run `systemctl start chancery-backup`, or `chancery backup save -file FILE`.",
+        remedy: "Check the server's log, and repeat the backup.",
         runbook: "runbooks/back-up-and-restore.md#back-up";
 }

@@ -91,6 +91,14 @@ kinds! {
         remedy: "Give each cluster its own issuer and set `oidc.own_keys_only`, or revoke old JWT authorities.",
         runbook: "reference/oidc.md#size-of-the-key-set";
 
+    CLUSTER_NOT_FOUNDED: "cluster_not_founded", Critical,
+        meaning: "The servers in Kubernetes have no data, and form no new cluster: another one was here before, or they have no key for backups.",
+        remedy: "Restore the former cluster, or start anew, as the cause says.",
+        runbook: "runbooks/recovery-on-kubernetes.md#if-the-servers-stand-by";
+    VOLUME_NOT_PROTECTED: "volume_not_protected", Warning,
+        meaning: "A server cannot annotate its PersistentVolumeClaim, so Argo CD may delete it.",
+        remedy: "Allow the servers' service account to patch the claim, as the chart does.",
+        runbook: "reference/helm-chart.md#members-and-volumes";
     BUNDLE_NOT_PUBLISHED: "bundle_not_published", Warning,
         meaning: "The trust bundle cannot be written to a ConfigMap or sent to a plugin.",
         remedy: "Correct the cause before the next authority is activated.",
@@ -136,7 +144,7 @@ kinds! {
         runbook: "guides/settings.md";
     RESTART_NEEDED: "restart_needed", Warning,
         meaning: "The last reload found a changed setting that takes effect only at a restart. The server still uses the old value.",
-        remedy: "Restart the reporting servers one after the other, with `systemctl restart chancery`. Or undo the change, and run `chancery config reload`.",
+        remedy: "Restart the reporting servers one after the other. Or undo the change, and run `chancery config reload`.",
         runbook: "guides/settings.md";
     LISTENER_MISSING: "listener_missing", Warning,
         meaning: "A server lacks the OIDC listener, the bundle endpoint or the TLS for metrics that other servers have, or has platforms but no OIDC listener.",

@@ -222,7 +222,7 @@ async fn authorize(
         request = request.map(|body| locked_body::request(body, locked));
     }
     let is_administrator = permit.is_administrator();
-    let audited = audit.begin(row.audited, permit.actor(), is_administrator, &mut request)?;
+    let audited = audit.begin(row.audited, permit.actor(), is_administrator, &mut request);
     let authorized = AuthorizedCall::new(permit, deadline);
     request.extensions_mut().insert(authorized);
     Ok((request, audited))

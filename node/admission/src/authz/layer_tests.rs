@@ -103,7 +103,11 @@ fn local(path: &str) -> Request<Body> {
 
 fn behind<S: GrpcService>(gate: &Arc<FixedGate>, routes: S) -> impl GrpcService {
     let mut file = chancery_config::ConfigFile::new(toml::Table::new());
-    let audit = Audit::new(chancery_audit::Settings::read(&mut file, None, 0));
+    let store = chancery_cluster::disk::Margin {
+        min_free: 0,
+        reserve: 0,
+    };
+    let audit = Audit::new(chancery_audit::Settings::read(&mut file, None, store));
     GateLayer::new(gate.clone(), audit).layer(routes)
 }
 

@@ -141,6 +141,7 @@ pub(crate) const TABLE: &[Row] = &[
     row("/chancery.audit.v1.Audit/GetCheckpoints", ADMIN_OR_LOCAL, Own(Audit), Shared, Reads, UNLIMITED),
     row("/chancery.audit.v1.Audit/ReadEvents", ADMIN_OR_LOCAL, Own(Audit), Shared, Reads, UNLIMITED),
     row("/chancery.audit.v1.Audit/ReadPiece", ADMIN_OR_LOCAL, All(Audit), Shared, Reads, UNLIMITED),
+    row("/chancery.backup.v1.Backup/Confirm", LOCAL, All(Administer), Shared, Acts, UNLIMITED),
     row("/chancery.backup.v1.Backup/Save", LOCAL, All(Administer), Shared, Acts, UNLIMITED),
     row("/chancery.cluster.v1.Cluster/ChangeMembers", LOCAL, All(Administer), Named, Changes, UNLIMITED),
     row("/chancery.cluster.v1.Cluster/CreateToken", LOCAL, All(Administer), Named, Changes, UNLIMITED),

@@ -1,17 +1,21 @@
 //! Merges the changes in the logs of several nodes, decides which are verified, and finds the gaps.
 
+use chancery_raft_store::apply::Withdrawal;
 use std::collections::{BTreeMap, BTreeSet};
 
-use chancery_audit_log::Timestamp;
 use chancery_audit_log::read::Change;
 use chancery_audit_log::verify::{CheckedEvent, Signature};
+use chancery_audit_log::{Timestamp, fingerprint};
 use chancery_raft_store::Actor;
 use serde::Deserialize;
 
-use super::{Baseline, ChangeEvent, LaterChange, LaterChanges, Period};
+use super::{Baseline, ChangeEvent, LaterChange, LaterChanges, Period, Trust};
 
 /// Most bytes of events for each [`Budget`].
 const BYTES_MAX: usize = 64 << 20;
+/// Most reports of stolen nodes. Only forged events reach it.
+const ACCUSATIONS_MAX: usize = 100_000;
+
 /// A restore discards these objects, or they grant nothing.
 const IGNORED: [&str; 12] = [
     "cluster",
@@ -32,12 +36,15 @@ pub(super) struct Collector<'a> {
     baseline: Baseline<'a>,
     found: BTreeMap<ChangeId, Found>,
     /// By [`Budget`].
-    bytes: [usize; 3],
+    bytes: [usize; 5],
     spans: Vec<Span>,
     /// No event is missing since the end of the last span.
     is_span_open: bool,
     /// The log index at which each node was removed from the cluster.
     removed: BTreeMap<u64, u64>,
+    /// By a node and the log index at which it was locked as stolen, the nodes that have signed that.
+    stolen: BTreeMap<(u64, u64), BTreeSet<u64>>,
+    replaced_recovery_keys: BTreeSet<String>,
     /// The writers of events without a valid signature.
     unverified: BTreeSet<String>,
 }
@@ -49,7 +56,8 @@ struct ChangeId {
     item: u32,
     object: String,
     name: String,
-    is_lift: bool,
+    /// So that a forged event cannot take the place of the real one.
+    values: String,
 }
 
 struct Found {
@@ -60,8 +68,11 @@ struct Found {
 
 /// Each has its own limit, so that a flood of other events cannot displace the cluster's locks.
 enum Budget {
-    ClusterWithdrawals,
-    DepartmentWithdrawals,
+    ClusterLocks,
+    DepartmentLocks,
+    /// Deletions and updates.
+    ClusterObjects,
+    DepartmentObjects,
     Others,
 }
 
@@ -86,15 +97,25 @@ struct Header {
     previous_index: u64,
 }
 
+/// The event `recovery_key`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct KeyChange {
+    key_id: String,
+    before: String,
+}
+
 impl<'a> Collector<'a> {
     pub(super) fn new(baseline: Baseline<'a>) -> Self {
         Self {
             baseline,
             found: BTreeMap::new(),
-            bytes: [0; 3],
+            bytes: [0; 5],
             spans: Vec::new(),
             is_span_open: false,
             removed: BTreeMap::new(),
+            stolen: BTreeMap::new(),
+            replaced_recovery_keys: BTreeSet::new(),
             unverified: BTreeSet::new(),
         }
     }
@@ -102,6 +123,12 @@ impl<'a> Collector<'a> {
     pub(super) fn add(&mut self, checked: CheckedEvent<'_>) {
         let header: Header = serde_json::from_slice(checked.json).unwrap_or_default();
         self.is_span_open &= checked.follows_previous && header.event != "changes_missed";
+        if header.event == "recovery_key" && checked.signature != Signature::Missing {
+            let event: KeyChange = serde_json::from_slice(checked.json).unwrap_or_default();
+            if !event.before.is_empty() && !event.key_id.is_empty() {
+                self.replaced_recovery_keys.insert(event.before);
+            }
+        }
         if header.event != Change::EVENT {
             return;
         }
@@ -135,19 +162,58 @@ impl<'a> Collector<'a> {
                  backup, it crashed before it signed them, or the files were changed"
             )));
         }
-        let changes = Vec::from_iter(found.into_iter().map(|(id, found)| LaterChange {
-            is_verified: match id.is_lift {
-                true => self.is_lift_verified(id.log_index, &found),
-                false => !found.signatures.is_empty(),
-            },
-            json: found.json,
-            withdrawal: None,
+        let stolen = self.stolen_nodes();
+        for (node, log_index) in &stolen {
+            problems.push(format!("node {node} was locked as stolen at log position {log_index}, so only what it signed earlier counts"));
+        }
+        let changes = Vec::from_iter(found.into_iter().map(|(id, mut found)| {
+            // The thief can also add events with earlier positions.
+            let is_contradicted =
+                self.others_covering(id.log_index, |node| found.signatures.contains_key(&node)) > 0;
+            found.signatures.retain(|node, _| {
+                stolen
+                    .get(node)
+                    .is_none_or(|since| id.log_index < *since && !is_contradicted)
+            });
+            let trust = match found.signatures.is_empty() {
+                true => Trust::None,
+                false if !is_contradicted && self.may_lift(id.log_index, &found) => Trust::Lifts,
+                false => Trust::Withdraws,
+            };
+            LaterChange {
+                json: found.json,
+                trust,
+                is_mistake: false,
+                withdrawal: None,
+            }
         }));
         LaterChanges {
             changes,
             gaps: self.gaps(),
             problems,
+            replaced_recovery_keys: self.replaced_recovery_keys,
         }
+    }
+
+    /// By node, the log index at which the others' logs show it as locked. The thief of a server can accuse the others
+    /// too. So more logs must have an accusation than lack it, and one from a node that is not accused itself.
+    fn stolen_nodes(&self) -> BTreeMap<u64, u64> {
+        let mut accusations = Vec::from_iter(&self.stolen);
+        accusations.retain(|((node, log_index), by)| {
+            by.len()
+                > self.others_covering(*log_index, |other| other == *node || by.contains(&other))
+        });
+        let accused = BTreeSet::from_iter(accusations.iter().map(|((node, _), _)| *node));
+        accusations.retain(|(_, by)| !by.is_subset(&accused));
+        accusations.into_iter().rev().map(|(key, _)| *key).collect()
+    }
+
+    /// How many nodes have a verified log of this index, apart from the `skipped` ones.
+    fn others_covering(&self, log_index: u64, skipped: impl Fn(u64) -> bool) -> usize {
+        let covering = self.spans.iter().filter(|span| {
+            span.after < log_index && log_index <= span.through && !skipped(span.node)
+        });
+        BTreeSet::from_iter(covering.map(|span| span.node)).len()
     }
 
     fn extend_span(&mut self, node: u64, header: &Header, time: Timestamp) {
@@ -183,21 +249,57 @@ impl<'a> Collector<'a> {
             let index = self.removed.entry(node).or_insert(header.log_index);
             *index = header.log_index.min(*index);
         }
+        if is_signed && event.object == "rotation" {
+            let nodes = |values: &serde_json::Value| {
+                BTreeSet::from_iter(
+                    values["stolen"]["node_ids"]
+                        .as_array()
+                        .into_iter()
+                        .flatten()
+                        .filter_map(|id| id.as_u64()),
+                )
+            };
+            for node in &nodes(&event.after) - &nodes(&event.before) {
+                if node != checked.writer.node && self.stolen.len() < ACCUSATIONS_MAX {
+                    self.stolen
+                        .entry((node, header.log_index))
+                        .or_default()
+                        .insert(checked.writer.node);
+                }
+            }
+        }
         if IGNORED.contains(&event.object.as_str()) || event.actor == Actor::REGISTRAR {
             return;
         }
         let withdrawal = event.withdrawal(&self.baseline.cluster.trust_domain);
-        let budget = match is_signed && withdrawal.is_some() {
-            true if event.restricted => Budget::DepartmentWithdrawals,
-            true => Budget::ClusterWithdrawals,
-            false => Budget::Others,
+        let budget = match (withdrawal.filter(|_| is_signed), event.restricted) {
+            (None, _) => Budget::Others,
+            (Some(Withdrawal::Narrow(_)), _) if event.before.is_null() => Budget::Others,
+            (
+                Some(
+                    Withdrawal::Delete(_)
+                    | Withdrawal::Narrow(_)
+                    | Withdrawal::RevokeInSwarm { .. },
+                ),
+                false,
+            ) => Budget::ClusterObjects,
+            (
+                Some(
+                    Withdrawal::Delete(_)
+                    | Withdrawal::Narrow(_)
+                    | Withdrawal::RevokeInSwarm { .. },
+                ),
+                true,
+            ) => Budget::DepartmentObjects,
+            (Some(_), false) => Budget::ClusterLocks,
+            (Some(_), true) => Budget::DepartmentLocks,
         };
         let id = ChangeId {
             log_index: header.log_index,
             item: header.item,
+            values: fingerprint(format!("{}{}", event.command, event.after).as_bytes()),
             object: event.object,
             name: event.name,
-            is_lift: withdrawal.is_some_and(|withdrawal| withdrawal.is_lift()),
         };
         if !self.found.contains_key(&id) {
             let bytes = &mut self.bytes[budget as usize];
@@ -228,9 +330,8 @@ impl<'a> Collector<'a> {
         *known = checked.signature.min(*known);
     }
 
-    /// The thief of one server has its key. So a running member must have signed the lift, and no other
-    /// node's log may lack it.
-    fn is_lift_verified(&self, log_index: u64, found: &Found) -> bool {
+    /// The thief of one server has its key. So a running member must have signed an event that gives access back.
+    fn may_lift(&self, log_index: u64, found: &Found) -> bool {
         let is_signed_by_member = found.signatures.iter().any(|(node, signature)| {
             *signature == Signature::Valid
                 && self
@@ -238,19 +339,11 @@ impl<'a> Collector<'a> {
                     .get(node)
                     .is_none_or(|removed| log_index < *removed)
         });
-        let is_contradicted = self.spans.iter().any(|span| {
-            span.after < log_index
-                && log_index <= span.through
-                && !found.signatures.contains_key(&span.node)
-        });
         // Otherwise a later lock of the same target may be among the events that were dropped.
         let has_all_withdrawals = self.bytes[..Budget::Others as usize]
             .iter()
             .all(|bytes| *bytes <= BYTES_MAX);
-        is_signed_by_member
-            && !is_contradicted
-            && has_all_withdrawals
-            && log_index > self.baseline.last
+        is_signed_by_member && has_all_withdrawals && log_index > self.baseline.last
     }
 
     fn gaps(&mut self) -> Vec<Period> {

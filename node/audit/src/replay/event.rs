@@ -1,7 +1,8 @@
 //! Turns the values that `changes::describe` writes back into withdrawals.
 
+use chancery_audit_log::Timestamp;
 use chancery_raft_store::apply::Withdrawal;
-use chancery_raft_store::command::{AgentPath, AuthorityName, DepartmentName, ImportBan};
+use chancery_raft_store::command::{AuthorityName, DepartmentName, ImportBan};
 use chancery_raft_store::model::{AuthorityKind, Lock, LockKind, LockOwner, Origin, Selector};
 use serde::Deserialize;
 use serde_json::Value;
@@ -20,6 +21,8 @@ pub struct ChangeEvent {
     pub restricted: bool,
     /// Name of the replicated command.
     pub command: String,
+    /// When the cluster made the change, in RFC 3339.
+    pub committed_at: String,
     /// Null if the object was created.
     pub before: Value,
     /// Null if the object was deleted.
@@ -35,27 +38,26 @@ impl ChangeEvent {
         }
     }
 
-    /// `None` if it neither stops a credential nor lifts such a stop.
+    /// When the cluster made the change.
+    pub fn time(&self) -> Timestamp {
+        Timestamp::parse(&self.committed_at).unwrap_or_default()
+    }
+
+    /// `None` if it can neither take access away nor lift such a change.
     pub fn withdrawal(&self, trust_domain: &str) -> Option<Withdrawal> {
         let is_deleted = self.after.is_null();
         let is_set = |flag: &str| self.after[flag] == true && self.before[flag] != true;
         let department = || DepartmentName {
             name: self.name.clone(),
         };
-        let path = || {
-            Some(
-                self.name
-                    .strip_prefix("spiffe://")?
-                    .strip_prefix(trust_domain)?
-                    .to_owned(),
-            )
-        };
+        let path = || path_in(trust_domain, &self.name);
         Some(match self.object.as_str() {
             "lock" if is_deleted => Withdrawal::Unlock(self.lock()?),
             "lock" => Withdrawal::Lock(self.lock()?),
-            "agent" if is_deleted && self.command != "prune_agents" => {
-                Withdrawal::Evict(AgentPath { path: path()? })
-            }
+            "agent" if is_deleted && self.command != "prune_agents" => Withdrawal::Evict {
+                path: path()?,
+                lifts_ban: self.before["banned"] == true,
+            },
             "agent" if is_set("banned") => Withdrawal::Ban(self.ban(path()?)),
             "department" if is_set("suspended") => Withdrawal::Suspend(department()),
             "department"
@@ -74,7 +76,14 @@ impl ChangeEvent {
             {
                 Withdrawal::RemoveFromBundle(self.authority()?)
             }
-            _ => return None,
+            "revocation" if self.after["withdrawn"] == true => Withdrawal::EndRevocation(path()?),
+            "revocation" if !is_deleted => Withdrawal::RevokeInSwarm {
+                path: path()?,
+                at: self.time().seconds(),
+                until: self.number("until"),
+            },
+            _ if is_deleted => Withdrawal::Delete(self.granting_object()?),
+            _ => Withdrawal::Narrow(self.bound(trust_domain)?),
         })
     }
 
@@ -124,18 +133,10 @@ impl ChangeEvent {
     }
 
     fn ban(&self, path: String) -> ImportBan {
-        let selectors = self
-            .texts("selectors")
-            .filter_map(|selector| selector.split_once(':'));
         ImportBan {
             path,
             attestation_type: self.text("attestor").to_owned(),
-            selectors: selectors
-                .map(|(kind, value)| Selector {
-                    kind: kind.into(),
-                    value: value.into(),
-                })
-                .collect(),
+            selectors: self.selectors(),
             can_reattest: self.after["can_reattest"] == true,
             expires_at: 0,
             origin: Origin::parse(self.text("origin")).map(Box::new),
@@ -149,11 +150,23 @@ impl ChangeEvent {
         })
     }
 
-    fn text(&self, field: &str) -> &str {
+    pub(super) fn selectors(&self) -> Vec<Selector> {
+        let selectors = self
+            .texts("selectors")
+            .filter_map(|selector| selector.split_once(':'));
+        selectors
+            .map(|(kind, value)| Selector {
+                kind: kind.into(),
+                value: value.into(),
+            })
+            .collect()
+    }
+
+    pub(super) fn text(&self, field: &str) -> &str {
         self.values()[field].as_str().unwrap_or_default()
     }
 
-    fn texts(&self, field: &str) -> impl Iterator<Item = &str> {
+    pub(super) fn texts(&self, field: &str) -> impl Iterator<Item = &str> {
         self.values()[field]
             .as_array()
             .into_iter()
@@ -161,7 +174,15 @@ impl ChangeEvent {
             .filter_map(Value::as_str)
     }
 
-    fn number(&self, field: &str) -> i64 {
+    pub(super) fn number(&self, field: &str) -> i64 {
         self.values()[field].as_i64().unwrap_or_default()
     }
+}
+
+pub(super) fn path_in(trust_domain: &str, id: &str) -> Option<String> {
+    Some(
+        id.strip_prefix("spiffe://")?
+            .strip_prefix(trust_domain)?
+            .to_owned(),
+    )
 }

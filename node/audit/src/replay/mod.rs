@@ -1,10 +1,12 @@
 //! The changes that a cluster made after a backup, and the [`Withdrawal`]s among them that a restore applies.
 //!
-//! Only events that a member in the backup has signed are applied. A lift must meet more conditions (`collect`),
-//! because a false lock is an outage, but a false lift lets a thief back in.
+//! Only events that a member in the backup has signed are applied. An event that gives access back must meet more
+//! conditions (`collect`), because a false lock is an outage, but a false lift lets a thief back in.
 
+mod bounds;
 mod collect;
 mod event;
+mod net;
 #[cfg(test)]
 mod tests;
 
@@ -12,7 +14,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use chancery_audit_log::verify::read_admin_log;
-use chancery_audit_log::{PublicKey, Timestamp, fingerprint};
+use chancery_audit_log::{PublicKey, Timestamp};
 use chancery_raft_store::Actor;
 use chancery_raft_store::apply::Withdrawal;
 use chancery_raft_store::journal::Record;
@@ -21,6 +23,7 @@ use serde_json::json;
 
 use self::collect::Collector;
 pub use self::event::ChangeEvent;
+pub use self::net::Mistake;
 use crate::changes::describe::Describer;
 
 /// The state that a restore or a recovery begins with.
@@ -49,6 +52,8 @@ pub struct LaterChanges {
     pub gaps: Vec<Period>,
     /// Why events could not be read or verified.
     pub problems: Vec<String>,
+    /// The IDs of the recovery keys that a server has replaced by another.
+    pub replaced_recovery_keys: BTreeSet<String>,
 }
 
 /// One change after a [`Baseline`].
@@ -56,10 +61,20 @@ pub struct LaterChanges {
 pub struct LaterChange {
     /// Parsed values would need several times the memory.
     json: Box<[u8]>,
-    /// Whether it may be applied.
-    pub is_verified: bool,
+    trust: Trust,
+    /// The operator wants it undone.
+    pub is_mistake: bool,
     /// What a restore applies for it.
     pub withdrawal: Option<Box<Withdrawal>>,
+}
+
+/// What a change may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Trust {
+    None,
+    Withdraws,
+    /// It may also give access back.
+    Lifts,
 }
 
 /// The time between two known changes.
@@ -73,7 +88,12 @@ pub struct Period {
 
 impl LaterChanges {
     /// Reads and merges the admin logs of these audit directories. `derived` are further keys of the baseline's members.
-    pub fn read(baseline: Baseline<'_>, derived: Vec<PublicKey>, directories: &[PathBuf]) -> Self {
+    pub fn read(
+        baseline: Baseline<'_>,
+        derived: Vec<PublicKey>,
+        directories: &[PathBuf],
+        mistake: &Mistake,
+    ) -> Self {
         let keys: Vec<_> = baseline
             .members
             .iter()
@@ -91,7 +111,12 @@ impl LaterChanges {
             }
         }
         let mut later = collector.finish(problems);
-        later.select_withdrawals(baseline.cluster, baseline.bundle_authorities);
+        net::select(
+            &mut later.changes,
+            &baseline.cluster.trust_domain,
+            baseline.bundle_authorities,
+            mistake,
+        );
         later
     }
 
@@ -101,42 +126,14 @@ impl LaterChanges {
             .iter()
             .filter_map(|change| change.withdrawal.as_deref())
     }
-
-    fn select_withdrawals(&mut self, cluster: &Cluster, bundle: &[BundleAuthority]) {
-        // One key can have several records, for example after its certificate was renewed.
-        let mut trusted: BTreeSet<_> = bundle
-            .iter()
-            .map(|key| (key.id.clone(), fingerprint(&key.der), key.expires_at))
-            .collect();
-        let mut deleted_departments = BTreeSet::new();
-        for change in self.changes.iter_mut().filter(|change| change.is_verified) {
-            let event = change.event();
-            match event.object.as_str() {
-                "bundle_authority" if event.after.is_null() => {
-                    trusted.remove(&event.bundle_record());
-                }
-                "bundle_authority" => {
-                    trusted.insert(event.bundle_record());
-                }
-                // It is another department with the same name.
-                "department" if deleted_departments.contains(&event.name) => continue,
-                "department" if event.after.is_null() => {
-                    deleted_departments.insert(event.name.clone());
-                }
-                _ => {}
-            }
-            change.withdrawal = event.withdrawal(&cluster.trust_domain).map(Box::new);
-        }
-        let trusted_ids: BTreeSet<_> = trusted.iter().map(|(id, ..)| id).collect();
-        for change in &mut self.changes {
-            change.withdrawal.take_if(|withdrawal| {
-                matches!(&**withdrawal, Withdrawal::RemoveFromBundle(key) if trusted_ids.contains(&key.id))
-            });
-        }
-    }
 }
 
 impl LaterChange {
+    /// Whether it may be applied.
+    pub fn is_verified(&self) -> bool {
+        self.trust != Trust::None
+    }
+
     /// Parses its event.
     pub fn event(&self) -> ChangeEvent {
         serde_json::from_slice(&self.json).unwrap_or_default()
@@ -162,17 +159,24 @@ pub fn withdrawals_of(
                 "name": change.name,
                 "actor": record.actor.as_ref().map_or(Actor::AUTOMATIC, |actor| actor.id.as_str()),
                 "command": record.command,
+                "committed_at": Timestamp::from_millis(record.time_ms).to_string(),
                 "before": change.before,
                 "after": change.after,
             });
             later.changes.push(LaterChange {
                 json: event.to_string().into_bytes().into(),
-                is_verified: true,
+                trust: Trust::Lifts,
+                is_mistake: false,
                 withdrawal: None,
             });
         }
     }
-    later.select_withdrawals(cluster, bundle);
+    net::select(
+        &mut later.changes,
+        &cluster.trust_domain,
+        bundle,
+        &Mistake::default(),
+    );
     later.withdrawals().cloned().collect()
 }
 

@@ -1,5 +1,7 @@
 //! Replays of real files.
 
+use chancery_raft_store::apply::Object;
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,6 +69,24 @@ impl Node {
         self
     }
 
+    /// Adds a signed event by `alice`.
+    fn values(self, log_index: i64, object: &str, name: &str, before: Value, after: Value) -> Self {
+        let mut events = Events::default();
+        events
+            .add("state_changed")
+            .field("object", object)
+            .field("name", name)
+            .field("actor", "alice")
+            .field("log_index", log_index)
+            .field("previous_index", log_index - 1)
+            .field("committed_at", at(log_index).to_string())
+            .field("before", before)
+            .field("after", after);
+        self.log.append(at(log_index), &events).unwrap();
+        self.log.finish_segment().unwrap();
+        self
+    }
+
     /// Adds an event about a lock, and ends the segment.
     fn signed(self, log_index: i64, side: &'static str, name: &str) -> Self {
         let node = self.change(log_index, "lock", side, name);
@@ -83,6 +103,10 @@ impl Node {
 
 /// For a backup at log index 10, which has the keys of nodes 1 and 2.
 fn read(nodes: &[&Node]) -> LaterChanges {
+    read_undoing(nodes, &Mistake::default())
+}
+
+fn read_undoing(nodes: &[&Node], mistake: &Mistake) -> LaterChanges {
     let members = [1, 2].map(|node| Member {
         audit_checkpoints: vec![AuditCheckpoint {
             note: String::new(),
@@ -92,6 +116,7 @@ fn read(nodes: &[&Node]) -> LaterChanges {
     });
     let cluster = Cluster {
         id: "c".into(),
+        trust_domain: "example.org".into(),
         ..Cluster::default()
     };
     let baseline = Baseline {
@@ -106,19 +131,77 @@ fn read(nodes: &[&Node]) -> LaterChanges {
         baseline,
         Vec::new(),
         &Vec::from_iter(nodes.iter().map(|node| node.folder.path().to_owned())),
+        mistake,
     )
 }
 
 fn applied(nodes: &[&Node]) -> Vec<String> {
-    Vec::from_iter(
-        read(nodes)
-            .withdrawals()
-            .map(|withdrawal| match withdrawal {
-                Withdrawal::Lock(lock) => format!("lock {}", lock.target),
-                Withdrawal::Unlock(lock) => format!("lift {}", lock.target),
-                other => panic!("{other:?}"),
-            }),
-    )
+    names(&read(nodes))
+}
+
+fn names(later: &LaterChanges) -> Vec<String> {
+    Vec::from_iter(later.withdrawals().map(|withdrawal| match withdrawal {
+        Withdrawal::Lock(lock) => format!("lock {}", lock.target),
+        Withdrawal::Unlock(lock) => format!("lift {}", lock.target),
+        Withdrawal::Delete(Object::Entry(id)) => format!("delete {id}"),
+        Withdrawal::Narrow(bound) => format!("narrow {:?}", bound.object()).replace('"', ""),
+        other => panic!("{other:?}"),
+    }))
+}
+
+fn entry(path: &str) -> Value {
+    json!({"spiffe_id": format!("spiffe://example.org/{path}"), "parent_id": "spiffe://example.org/host", "selectors": ["unix:uid:1"]})
+}
+
+#[test]
+fn read_entry_that_was_created_again_stays_only_if_no_log_contradicts_that() {
+    let deleted =
+        |node| Node::new(node, SECRET).values(11, "entry", "a", entry("web"), Value::Null);
+    let same_id = deleted(1).values(12, "entry", "a", Value::Null, entry("web"));
+    assert_eq!(applied(&[&same_id]), ["narrow Entry(a)"]);
+    let other_id = deleted(1).values(12, "entry", "b", Value::Null, entry("web"));
+    assert_eq!(
+        applied(&[&other_id]),
+        ["narrow Entry(a)", "narrow Entry(b)"]
+    );
+    let other_workload = deleted(1).values(12, "entry", "b", Value::Null, entry("db"));
+    assert_eq!(applied(&[&other_workload])[0], "delete a");
+    let honest = deleted(2).signed(12, LOCK, "x");
+    for forged in [same_id, other_id] {
+        assert_eq!(applied(&[&forged, &honest])[0], "delete a");
+    }
+}
+
+#[test]
+fn read_mistake_is_undone_only_if_period_and_actor_match() {
+    let node = Node::new(1, SECRET)
+        .values(11, "entry", "a", entry("a"), Value::Null)
+        .values(12, "entry", "b", entry("b"), Value::Null)
+        .values(13, "entry", "c", entry("c"), Value::Null);
+    let left = |from: Option<i64>, until: Option<i64>, actor: Option<&str>| {
+        let mistake = Mistake {
+            from: from.map(at),
+            until: until.map(at),
+            actor: actor.map(str::to_owned),
+        };
+        names(&read_undoing(&[&node], &mistake)).join(", ")
+    };
+    assert_eq!(left(Some(12), Some(12), None), "delete a, delete c");
+    assert_eq!(left(Some(12), None, Some("alice")), "delete a");
+    assert_eq!(left(Some(12), None, Some("bob")), left(None, None, None));
+}
+
+#[test]
+fn read_takes_nothing_from_a_node_that_the_others_show_as_stolen() {
+    let locks = |node, stolen: u64| {
+        let after = json!({"stolen": {"node_ids": [stolen]}});
+        Node::new(node, SECRET).values(11, "rotation", "rotation", json!({}), after)
+    };
+    let honest = locks(1, 2).signed(12, LOCK, "a");
+    let thief = Node::new(2, SECRET).values(13, "entry", "web", entry("web"), Value::Null);
+    assert_eq!(applied(&[&honest, &thief]), ["lock a"]);
+    // If each accuses the other, no lock may be lost.
+    assert_eq!(applied(&[&honest, &locks(2, 1)]), ["lock a"]);
 }
 
 #[test]
@@ -210,7 +293,7 @@ fn read_events_signed_after_a_crash_lock_but_do_not_lift() {
 proptest! {
     #[test]
     fn read_as_change_any_values_give_no_lift_for_a_new_object(
-        object in "lock|agent|department|authority|bundle_authority",
+        object in "lock|agent|department|authority|bundle_authority|entry|swarm|role_binding|federation|federated_bundle",
         name in "(spiffe://example.org)?.{0,8}",
         fields in prop::collection::btree_map(
             "kind|owner|until|closed|banned|selectors|origin|suspended|status",

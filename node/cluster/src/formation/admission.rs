@@ -86,6 +86,13 @@ impl Bootstrap for NonMember {
         ))
     }
 
+    async fn probe(
+        &self,
+        _: Request<wire::ProbeRequest>,
+    ) -> Result<Response<wire::ProbeResponse>, Status> {
+        Ok(Response::new(wire::ProbeResponse::default()))
+    }
+
     async fn leave(
         &self,
         _: Request<wire::LeaveRequest>,
@@ -95,6 +102,9 @@ impl Bootstrap for NonMember {
         ))
     }
 }
+
+/// A cluster runs if a quorum has confirmed this node's state within this time.
+const RUNS_WITHIN: Duration = Duration::from_secs(3);
 
 /// How long the report of a removed member waits for the latest state, and then for its write.
 const LEAVE_LIMIT: Duration = Duration::from_secs(1);
@@ -349,6 +359,21 @@ impl Bootstrap for Admission {
             cluster_id: self.consensus.cluster_id().to_owned(),
             node_id: outcome.node_id,
             members: self.consensus.pins(),
+        }))
+    }
+
+    async fn probe(
+        &self,
+        request: Request<wire::ProbeRequest>,
+    ) -> Result<Response<wire::ProbeResponse>, Status> {
+        let (asked, own) = (&request.get_ref().cluster_id, self.consensus.cluster_id());
+        let is_meant = asked == own || self.past_cluster_ids().contains(asked);
+        // The other members may have stopped a moment ago, so a recent quorum is not enough.
+        let runs = is_meant
+            && self.barriers.age().is_some_and(|age| age <= RUNS_WITHIN)
+            && self.barriers.pass(RUNS_WITHIN).await.is_ok();
+        Ok(Response::new(wire::ProbeResponse {
+            running_cluster_id: if runs { own.to_owned() } else { String::new() },
         }))
     }
 

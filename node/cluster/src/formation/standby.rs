@@ -16,12 +16,14 @@ use crate::progress::{Progress, Waiting, list};
 /// The recovery that a node stands by for.
 #[derive(Clone, Debug)]
 pub struct Standby {
-    /// The cluster to replace. This node belongs to it.
+    /// The cluster to replace. This node belongs to it, or has no data.
     pub cluster_id: String,
     /// Peer address of the node that begins the new cluster.
     pub node: String,
     /// Peer addresses of all nodes.
     pub peers: Vec<String>,
+    /// This node has no data, so it joins any other cluster that its peers have.
+    pub is_empty: bool,
 }
 
 /// What a node that stood by does next.
@@ -87,7 +89,9 @@ impl Standby {
     fn is_replaced(&self, peer: &str, answer: &wire::HelloResponse) -> bool {
         let past = &answer.past_cluster_ids;
         // A backup may be of any cluster, so a restored cluster need not know the one it replaces.
-        let follows = past.contains(&self.cluster_id) || peer == self.node && !past.is_empty();
+        let follows = self.is_empty
+            || past.contains(&self.cluster_id)
+            || peer == self.node && !past.is_empty();
         answer.state() == State::Member && answer.cluster_id != self.cluster_id && follows
     }
 
@@ -125,6 +129,7 @@ mod tests {
             cluster_id: "old".into(),
             node: "a:1".into(),
             peers: Vec::new(),
+            is_empty: false,
         }
     }
 

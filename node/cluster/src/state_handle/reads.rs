@@ -184,6 +184,25 @@ impl StateHandle {
         self.unavailable(format!("{cause}; try another node"))
     }
 
+    /// UNAVAILABLE, from a node that issues no SVIDs to workloads but serves all other calls. SPIRE's agents may lose
+    /// their access to it only while another member does issue.
+    pub fn refusing_workloads(&self, message: String) -> Status {
+        if self.is_only_member() {
+            return Status::unavailable(message);
+        }
+        let remains = match self.members.others().into_iter().any(|id| self.signs(id)) {
+            true => Remains::Dispensable,
+            false => Remains::Signing,
+        };
+        other_node::unavailable(message, remains)
+    }
+
+    /// Whether another member answers, and issues SVIDs to workloads.
+    fn signs(&self, id: u64) -> bool {
+        let seen = self.members.seen_lately(id);
+        seen.is_some_and(|seen| seen.status.not_ready.is_empty() && !seen.status.refuses_workloads)
+    }
+
     fn unavailable(&self, message: String) -> Status {
         if self.is_only_member() {
             return Status::unavailable(message);
@@ -194,17 +213,12 @@ impl StateHandle {
             .others()
             .into_iter()
             .filter(|id| *id < self.consensus.me());
-        let signs = |id| {
-            self.members
-                .seen_lately(id)
-                .is_some_and(|seen| seen.status.not_ready.is_empty())
-        };
         let has_stopped = self
             .age()
             .is_none_or(|age| age >= self.stale_limit.max(BARRIER_LIMIT));
         let remains = if self.is_behind() {
             Remains::Nothing
-        } else if has_stopped || before.any(signs) {
+        } else if has_stopped || before.any(|id| self.signs(id)) {
             Remains::Dispensable
         } else {
             Remains::Signing

@@ -281,6 +281,11 @@ pub fn stalled(input: &PlanInput, kind: AuthorityKind) -> Option<Overdue> {
     Slot::of(input, kind).stalled()
 }
 
+/// The root whose key is lost, if only a person may replace it.
+pub fn lost_root(input: &PlanInput) -> Option<&Authority> {
+    Slot::of(input, AuthorityKind::X509).lost_root()
+}
+
 /// Expiry of the authority that signs here, Unix seconds.
 pub fn signs_until(input: &PlanInput, kind: AuthorityKind) -> Option<i64> {
     let active = Slot::of(input, kind).active();
@@ -495,8 +500,30 @@ impl<'a> Slot<'a> {
         })
     }
 
+    /// Nobody would trust a new root, unless another member can sign meanwhile. Keys in memory are meant to be lost.
+    fn lost_root(&self) -> Option<&'a Authority> {
+        let input = self.input;
+        let signs_elsewhere = |a: &Authority| {
+            a.kind() == self.kind
+                && a.status() == AuthorityStatus::Active
+                && is_current(a, input.now)
+                && !input.lost.contains(&a.id)
+                && (a.node_id == 0 || input.members.is_present(a.node_id))
+        };
+        self.last.filter(|last| {
+            self.kind == AuthorityKind::X509
+                && !input.upstream
+                && input.lost.contains(&last.id)
+                && last.backend != "memory"
+                && is_current(last, input.now)
+                && !last.is_to_be_replaced()
+                && self.next().is_none()
+                && !input.authorities.iter().any(signs_elsewhere)
+        })
+    }
+
     fn making(&self) -> Option<Step> {
-        if self.is_offline() {
+        if self.is_offline() || self.lost_root().is_some() {
             return self.given_up();
         }
         let (input, slot) = (self.input, self.name.clone());

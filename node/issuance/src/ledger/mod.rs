@@ -33,6 +33,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use chancery_audit::Audit;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_conditions::catalogue::authorities::LEDGER_FAILING;
@@ -91,8 +92,13 @@ impl Ledger {
     ///
     /// # Errors
     /// The file that lists them cannot be used.
-    pub fn open(state: StateHandle, boot: u64, data_dir: &Path) -> Result<Self, String> {
-        let (unrecorded, left) = Unrecorded::open(data_dir)?;
+    pub fn open(
+        state: StateHandle,
+        boot: u64,
+        data_dir: &Path,
+        audit: Audit,
+    ) -> Result<Self, String> {
+        let (unrecorded, left) = Unrecorded::open(data_dir, audit)?;
         let mut tracker = Tracker::default();
         for note in left {
             let authority = note.authority.unwrap_or_default();

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use chancery_audit::Audit;
 use chancery_base::replace_file;
 use chancery_raft_store::command::{AuthorityName, HolderNote, NoteHolders};
 use prost::Message as _;
@@ -25,6 +26,8 @@ const FILE: &str = "unnoted-holders";
 /// SVIDs that the log lacks: the latest expiry or a later time, by authority.
 pub(super) struct Unrecorded {
     path: PathBuf,
+    /// Its reserve has room for the file if the disk is full.
+    audit: Audit,
     by_authority: Mutex<BTreeMap<AuthorityName, i64>>,
     any: Arc<AtomicBool>,
 }
@@ -34,7 +37,7 @@ impl Unrecorded {
     ///
     /// # Errors
     /// The file cannot be read or is damaged, and what to do about it.
-    pub(super) fn open(data_dir: &Path) -> Result<(Self, Vec<HolderNote>), String> {
+    pub(super) fn open(data_dir: &Path, audit: Audit) -> Result<(Self, Vec<HolderNote>), String> {
         let path = data_dir.join(FILE);
         let notes = match fs::read(&path) {
             Ok(bytes) => decode(&bytes).map_err(|e| {
@@ -50,6 +53,7 @@ impl Unrecorded {
         let by_authority = by_authority(&notes);
         let unrecorded = Self {
             path,
+            audit,
             any: Arc::new(AtomicBool::new(!by_authority.is_empty())),
             by_authority: Mutex::new(by_authority),
         };
@@ -78,7 +82,8 @@ impl Unrecorded {
         // Set before the file is written, and so before the SVID is returned.
         self.any.store(true, Ordering::SeqCst);
         let (path, bytes) = (self.path.clone(), encode(&next));
-        tokio::task::spawn_blocking(move || replace_file(&path, &bytes))
+        let audit = self.audit.clone();
+        tokio::task::spawn_blocking(move || audit.with_reserve(|| replace_file(&path, &bytes)))
             .await
             .map_err(io::Error::other)??;
         *by_authority = next;
@@ -150,6 +155,16 @@ mod tests {
 
     use super::*;
 
+    fn open(data_dir: &Path) -> Result<(Unrecorded, Vec<HolderNote>), String> {
+        let store = chancery_cluster::disk::Margin {
+            min_free: 0,
+            reserve: 0,
+        };
+        let mut file = chancery_config::ConfigFile::new(Default::default());
+        let settings = chancery_audit::Settings::read(&mut file, Some(data_dir), store);
+        Unrecorded::open(data_dir, Audit::new(settings))
+    }
+
     fn authority(id: &str) -> AuthorityName {
         AuthorityName {
             kind: AuthorityKind::X509.into(),
@@ -160,12 +175,12 @@ mod tests {
     #[tokio::test]
     async fn open_after_restart_returns_added_authorities() {
         let dir = tempfile::tempdir().unwrap();
-        let (unrecorded, left) = Unrecorded::open(dir.path()).unwrap();
+        let (unrecorded, left) = open(dir.path()).unwrap();
         assert!(left.is_empty() && !unrecorded.flag().load(Ordering::SeqCst));
         unrecorded.add(authority("a"), 100).await.unwrap();
         unrecorded.add(authority("b"), 50).await.unwrap();
         assert!(unrecorded.flag().load(Ordering::SeqCst));
-        let (again, left) = Unrecorded::open(dir.path()).unwrap();
+        let (again, left) = open(dir.path()).unwrap();
         let left: Vec<_> = left
             .into_iter()
             .map(|note| (note.authority.unwrap().id, note.until, note.path))
@@ -179,16 +194,16 @@ mod tests {
         );
         assert!(again.flag().load(Ordering::SeqCst));
         again.clear_if(|| false).await.unwrap();
-        assert_eq!(Unrecorded::open(dir.path()).unwrap().1.len(), 2);
+        assert_eq!(open(dir.path()).unwrap().1.len(), 2);
         again.clear_if(|| true).await.unwrap();
         assert!(!again.flag().load(Ordering::SeqCst));
-        assert!(Unrecorded::open(dir.path()).unwrap().1.is_empty());
+        assert!(open(dir.path()).unwrap().1.is_empty());
     }
 
     #[tokio::test]
     async fn add_earlier_expiry_does_not_write() {
         let dir = tempfile::tempdir().unwrap();
-        let (unrecorded, _) = Unrecorded::open(dir.path()).unwrap();
+        let (unrecorded, _) = open(dir.path()).unwrap();
         unrecorded.add(authority("a"), 100).await.unwrap();
         fs::remove_file(dir.path().join(FILE)).unwrap();
         unrecorded.add(authority("a"), 100 + RESERVE).await.unwrap();
@@ -200,7 +215,7 @@ mod tests {
     #[tokio::test]
     async fn add_write_fails_returns_error() {
         let dir = tempfile::tempdir().unwrap();
-        let (unrecorded, _) = Unrecorded::open(&dir.path().join("gone")).unwrap();
+        let (unrecorded, _) = open(&dir.path().join("gone")).unwrap();
         unrecorded.add(authority("a"), 100).await.unwrap_err();
         unrecorded.add(authority("a"), 100).await.unwrap_err();
     }
@@ -210,7 +225,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for bytes in [&b""[..], b"\x08\x01", b"\xff\xff\xff", b"\x22\x02\x18\x05"] {
             fs::write(dir.path().join(FILE), bytes).unwrap();
-            let error = Unrecorded::open(dir.path()).err().unwrap();
+            let error = open(dir.path()).err().unwrap();
             assert!(
                 error.contains("is damaged") && error.contains("remove it"),
                 "{error}"

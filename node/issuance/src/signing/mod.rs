@@ -57,8 +57,19 @@ impl SvidSigner {
     /// # Errors
     /// UNAVAILABLE: this node must not issue now.
     pub async fn begin<'a>(&'a self, actor: &'a Actor) -> Result<Signing<'a>, Status> {
+        let signing = self.begin_own(actor).await?;
+        signing.ensure_audited()?;
+        Ok(signing)
+    }
+
+    /// The same for a call in which an agent or a downstream server may renew its own credentials. Those are issued
+    /// even while the audit log fails, because the cluster must stay able to repair itself. [`Signing::finish`]
+    /// releases no others then.
+    ///
+    /// # Errors
+    /// UNAVAILABLE: this node's state is not fresh.
+    pub async fn begin_own<'a>(&'a self, actor: &'a Actor) -> Result<Signing<'a>, Status> {
         self.state.ensure_fresh().await?;
-        self.audit.ensure_writable()?;
         Ok(Signing {
             signer: self,
             actor,
@@ -66,6 +77,11 @@ impl SvidSigner {
             call: OnceLock::new(),
             signed: Mutex::default(),
         })
+    }
+
+    /// The audit log's refusal, in the form that sends SPIRE's agent to another node too.
+    fn without_events(&self, refusal: &Status) -> Status {
+        self.state.refusing_workloads(refusal.message().to_owned())
     }
 }
 
@@ -159,6 +175,15 @@ type Certificate = Result<Sealed<X509Svid>, IssueFailed>;
 type Token = Result<Sealed<SignedToken>, IssueFailed>;
 
 impl Signing<'_> {
+    /// After [`SvidSigner::begin_own`], call it before signing for a workload.
+    ///
+    /// # Errors
+    /// UNAVAILABLE: this node cannot write the events.
+    pub fn ensure_audited(&self) -> Result<(), Status> {
+        let writable = self.signer.audit.ensure_writable();
+        writable.map_err(|status| self.signer.without_events(&status))
+    }
+
     /// The X.509-SVIDs and JWT-SVIDs of workloads expire by this Unix second.
     #[must_use]
     pub fn ending_by(self, ends_by: i64) -> Self {

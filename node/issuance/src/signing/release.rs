@@ -76,7 +76,19 @@ impl Signing<'_> {
         self.record(holder, &signed).await?;
         if !signed.is_empty() {
             let events = events::issued(self.actor, job, &signed);
-            signer.audit.write(LogName::Issuance, events).await?;
+            let are_own = is_command || are_of_downstream_servers(&signer.state.local(), &signed);
+            match are_own {
+                true => {
+                    signer
+                        .audit
+                        .write_if_possible(LogName::Issuance, events)
+                        .await
+                }
+                false => {
+                    let written = signer.audit.write(LogName::Issuance, events).await;
+                    written.map_err(|status| signer.without_events(&status))?;
+                }
+            }
         }
         // A command that was just applied shows that the state is fresh.
         let is_fresh = if is_command {
@@ -189,6 +201,14 @@ impl Released {
         let (signed, _) = self.credentials.get_mut(index)?.take()?;
         Some(signed.credential)
     }
+}
+
+/// Whether these are only X.509-SVIDs with which the servers of downstream clusters call this one.
+fn are_of_downstream_servers(directory: &Directory, signed: &[Signed]) -> bool {
+    signed.iter().all(|one| {
+        one.certificate().is_some()
+            && matches!(&one.basis, Basis::Entry(entry) if directory.is_attached_server(entry))
+    })
 }
 
 /// `None` if the agent, the entry or its department changed while the SVID was signed.

@@ -25,6 +25,9 @@ impl Audit for AuditService {
     ) -> Result<Response<api::GetCheckpointsResponse>, Status> {
         let mut response = self.audit_reader.checkpoints();
         let sight = sight(&self.state, &request)?;
+        if request.get_ref().with_copies {
+            response.copies = self.audit_reader.best_copies().await;
+        }
         if !sight.is_whole() {
             (response.checkpoints, response.downstream) = (Vec::new(), Vec::new());
         }

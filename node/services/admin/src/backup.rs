@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chancery_admission::call::permit;
@@ -40,6 +40,8 @@ const LAST_BACKUP: &str = "last-backup";
 #[derive(Clone)]
 pub struct LastBackup {
     file: PathBuf,
+    /// The time of the last state that was sent completely, and that no caller has confirmed yet, in Unix milliseconds.
+    unconfirmed: Arc<Mutex<Option<i64>>>,
 }
 
 impl LastBackup {
@@ -49,7 +51,10 @@ impl LastBackup {
         let unix_s = std::fs::read_to_string(&file);
         let unix_s = unix_s.ok().and_then(|text| text.trim().parse().ok());
         chancery_telemetry::last_backup(unix_s.unwrap_or_default());
-        Self { file }
+        Self {
+            file,
+            unconfirmed: Arc::default(),
+        }
     }
 
     fn record(&self, unix_ms: i64) {
@@ -83,6 +88,20 @@ impl BackupService {
 #[grpc_service]
 impl Backup for BackupService {
     type SaveStream = BoxStream<'static, Message>;
+
+    async fn confirm(
+        &self,
+        request: Request<api::ConfirmRequest>,
+    ) -> Result<Response<api::ConfirmResponse>, Status> {
+        permit(&request)?;
+        let sent = chancery_base::lock(&self.last.unconfirmed).take();
+        self.last.record(sent.ok_or_else(|| {
+            Status::failed_precondition(
+                "this node has sent no backup that waits for a confirmation",
+            )
+        })?);
+        Ok(Response::new(api::ConfirmResponse {}))
+    }
 
     async fn save(
         &self,
@@ -118,7 +137,7 @@ impl Backup for BackupService {
             match registry.write_backup(out, &maker) {
                 Ok(header) => {
                     BACKUP_FAILED.clear("");
-                    last.record(maker.created_at_ms);
+                    *chancery_base::lock(&last.unconfirmed) = Some(maker.created_at_ms);
                     tracing::info!(
                         cluster = %header.cluster_id,
                         stale_ms = maker.stale_ms,

@@ -210,7 +210,7 @@ impl Cluster for ClusterService {
             .iter_mut()
             .flat_map(|member| &mut member.backup)
         {
-            backup.is_outdated =
+            backup.is_outdated |=
                 chancery_backup::is_outdated(&backup.fingerprint, &self.state.local());
         }
         report.scope_left = self.pending_scope_steps();

@@ -4,24 +4,34 @@ pub(super) mod full;
 pub(super) mod recovery_key;
 mod rehearsal;
 mod report;
-pub(super) mod roots;
 
 use std::fs::File;
 use std::path::Path;
+use std::sync::Arc;
 
 use chancery_admin_client::{Format, Host, output, text};
+use chancery_backup::Folder;
+use chancery_backup::store::Address;
 use chancery_commands::{BackupFile, BackupRestore, BackupVerify, ReceivedBackup};
+use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::snapshot;
 use chancery_server_config::Config;
 
 use self::report::Report;
 use super::cluster::load_config;
 use super::operator;
-use crate::backup::{self, BackupError, Depth, Input, Renewed};
+use crate::app::lock_data_dir;
+use crate::backup::{self, Backup, BackupError, Depth, Input, Options, Renewed, ReplayReport};
 
 /// Verifies a backup that `backup save` or `copy` received, and only then gives the file its name.
 pub(super) fn keep(received: ReceivedBackup, host: &mut Host<'_>) -> anyhow::Result<()> {
-    let (survey, bytes) = Input::File(received.path()).survey(Depth::Verify)?;
+    let (survey, bytes) = match Input::File(received.path()).survey(Depth::Verify) {
+        Err(BackupError::Encrypted(_)) if !received.is_for_directory() => {
+            let file = received.keep("", 0, log_index, host)?;
+            return Ok(host.err(&format!("Wrote {}. It is a full backup, which only `backup verify` with its recovery key can check.\n", file.display()))?);
+        }
+        surveyed => surveyed?,
+    };
     let origin = survey.header.origin.as_ref();
     let origin = origin.ok_or_else(|| BackupError::Snapshot(received.path().to_owned()))?;
     let format = received.output();
@@ -38,24 +48,37 @@ fn log_index(path: &Path) -> Option<u64> {
 }
 
 pub(super) fn inspect(file: &BackupFile, host: &mut Host<'_>) -> anyhow::Result<()> {
-    check(file, Depth::Inspect, host)
+    let (survey, bytes) = Input::named(&file.file, &mut *host.stdin).survey(Depth::Inspect)?;
+    print(
+        &Report::new(&file.file, bytes, &survey, false),
+        file.output,
+        host,
+    )
 }
 
 pub(super) fn verify(verb: &BackupVerify, host: &mut Host<'_>) -> anyhow::Result<()> {
-    if verb.recovery_key_file.is_none() {
-        match check(&verb.backup, Depth::Verify, host) {
-            Err(error) if matches!(error.downcast_ref(), Some(BackupError::Encrypted(_))) => {}
-            result => return result,
-        }
+    let input = Input::named(&verb.backup.file, &mut *host.stdin);
+    let backup = Backup::open(input, &backup::Wanted::default(), || {
+        recovery_key::read(verb.recovery_key_file.as_ref())
+    })?;
+    let mut report = Report::new(Path::new(&backup.name), backup.bytes, &backup.survey, true);
+    report.full = backup
+        .is_full()
+        .then(|| rehearsal::run(verb, &backup))
+        .transpose()?;
+    print(&report, verb.backup.output, host)?;
+    if let Some(full) = report.full.filter(|_| Address::is_meant(&backup.name)) {
+        warn(&backup, host)?;
+        host.err(&full.replay.to_string())?;
     }
-    let report = rehearsal::run(verb, &mut *host.stdin, host.now_unix_s)?;
-    print(&report, verb.backup.output, host)
+    Ok(())
 }
 
-fn check(file: &BackupFile, depth: Depth, host: &mut Host<'_>) -> anyhow::Result<()> {
-    let (survey, bytes) = Input::named(&file.file, &mut *host.stdin).survey(depth)?;
-    let report = Report::new(&file.file, bytes, &survey, depth == Depth::Verify);
-    print(&report, file.output, host)
+fn warn(backup: &Backup, host: &mut Host<'_>) -> anyhow::Result<()> {
+    Ok(backup
+        .warnings
+        .iter()
+        .try_for_each(|warning| host.err(&format!("Warning: {warning}\n")))?)
 }
 
 fn print(report: &Report, format: Format, host: &mut Host<'_>) -> anyhow::Result<()> {
@@ -70,19 +93,53 @@ fn print(report: &Report, format: Format, host: &mut Host<'_>) -> anyhow::Result
 pub(super) fn restore(verb: &BackupRestore, host: &mut Host<'_>) -> anyhow::Result<()> {
     let config = load_config(&verb.config, verb.expand_env, host)?;
     let by = operator(host);
+    let format = verb.backup.output;
+    // A dry run works beside a running server.
+    let lock = (!verb.dry_run)
+        .then(|| lock_data_dir(&config.data_dir))
+        .transpose()?
+        .map(Arc::new);
+    let wanted = recovery_key::wanted(&verb.restore, host.now_unix_s)?;
     let input = Input::named(&verb.backup.file, &mut *host.stdin);
-    let renewed = backup::restore(&config, input, &verb.replay, by)?;
-    print_renewed(&renewed, &config, verb.backup.output, host)?;
-    if !renewed.facts.authorities.is_empty()
-        && !renewed.replay.leaves_no_root
-        && let Err(error) =
-            roots::Continuation::find(&config, &verb.config, &renewed.facts, host.now_unix_s)
-    {
-        host.err(&format!(
-            "Warning: {error:#}\nGive this server its keys before you start it, or use a full backup with `chancery init -restore`.\n"
-        ))?;
+    let backup = Backup::open(input, &wanted, || {
+        recovery_key::read(verb.recovery_key_file.as_ref())
+    })?;
+    warn(&backup, host)?;
+    if let Some(lock) = &lock {
+        let is_unused = IdentityRecord::load(&config.data_dir)
+            .is_ok_and(|record| record.is_some_and(|record| record.boot == 0));
+        if let Some(report) = ReplayReport::load(&config.data_dir)
+            .filter(|_| is_unused && backup.is_restored_in(&config.data_dir))
+        {
+            host.err("This server is restored from that backup already, with the flags of the first run. Start it.\n")?;
+            return print_report(&report, format, host);
+        }
+        backup::check_empty(&config.data_dir, lock)?;
     }
-    Ok(())
+    let restore =
+        backup.check_for_server(&config, &Options::of_flags(&verb.restore, host.now_unix_s))?;
+    let folder = Folder::of(&config.data_dir);
+    let own = folder.any_key().ok().flatten();
+    let key = recovery_key::AfterRestore {
+        own,
+        backup: Some(&backup),
+        checked: &restore.checked,
+        flags: &verb.restore,
+    };
+    let key = key.choose(lock.is_some(), &mut |text| Ok(host.err(text)?))?;
+    let Some(lock) = lock else {
+        host.err("This is a dry run. A restore would report:\n")?;
+        return print_report(&restore.rehearse(&config)?, format, host);
+    };
+    key.map(|key| folder.set_key(&key)).transpose()?;
+    print_renewed(&restore.run(&config, lock, by)?, &config, format, host)
+}
+
+fn print_report(report: &ReplayReport, format: Format, host: &mut Host<'_>) -> anyhow::Result<()> {
+    if format == Format::Json {
+        host.out(&output::value_json(&serde_json::json!({"replay": report}))?)?;
+    }
+    Ok(host.err(&report.to_string())?)
 }
 
 /// Prints the result of a restore or recovery, and the next steps.
@@ -117,8 +174,7 @@ pub(super) fn print_renewed(
             });
             format!(
                 "Node {} of the new cluster {} is in {}, with the state of cluster {} at log position {} ({}).\n\
-                 {kept}Start it. The other nodes of its peer list join it with empty data directories; a node \
-                 with a data directory of the old cluster cannot.\n\
+                 {kept}Start it. The other nodes join with empty data directories, by `chancery invite server` or by their peer list.\n\
                  Its join tokens were discarded ({} unused): create new ones for agents that have not attested yet.\n",
                 begun.node_id,
                 begun.cluster_id,

@@ -12,18 +12,20 @@ use chancery_admin_client::target::Target;
 use chancery_admin_client::{Format, Host};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{Member, StatusRequest};
-use chancery_backup::{Folder, RecoveryKey};
-use chancery_base::environment::Stopwatch;
+use chancery_backup::{Folder, RecoveryKey, WriterKey};
+use chancery_base::environment::{self, Stopwatch};
 use chancery_base::package;
 use chancery_base::process::no_core_dumps;
 use chancery_base::secret_file::SecretFile;
-use chancery_commands::BackupRecoveryKey;
+use chancery_commands::{BackupRecoveryKey, RestoreFlags};
 use chancery_server_config::Config;
 use zeroize::Zeroizing;
 
+use crate::backup::{Backup, Checked, Wanted};
 use crate::local_verbs::cluster::load_config;
 
 const FILE_NAME: &str = "chancery.recovery-key";
+const NO_TERMINAL: &str = "there is no terminal to show the recovery key; pass -file FILE, and move that file off this machine";
 const FILE_BYTES_MAX: usize = 64 << 10;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -34,6 +36,9 @@ pub(in crate::local_verbs) fn create(
     host: &mut Host<'_>,
 ) -> anyhow::Result<()> {
     no_core_dumps();
+    if let Some(file) = &verb.writer_key_file {
+        return create_without_cluster(verb, file, host);
+    }
     let config = load_config(&verb.config, verb.expand_env, host)?;
     let cluster_id = super::full::member(&config)?.cluster_id;
     let folder = Folder::of(&config.data_dir);
@@ -53,15 +58,15 @@ pub(in crate::local_verbs) fn create(
         "the cluster has the recovery key {old_id}, which no server can show again; to create another, pass -replace"
     );
 
-    let is_packaged = config.api.admin_socket == Path::new(package::ADMIN_SOCKET);
-    let default = match is_packaged {
-        true => Path::new(package::CREDENTIAL_STORE).join(FILE_NAME),
-        false => verb.config.with_file_name(FILE_NAME),
+    let is_pod = config.kubernetes.stateful_set.is_some();
+    let is_packaged = !is_pod && config.api.admin_socket == Path::new(package::ADMIN_SOCKET);
+    let file = match &verb.file {
+        None if host.stdout_is_terminal => None,
+        None if is_packaged => bail!(NO_TERMINAL),
+        None if is_pod => Some("-".into()),
+        None => Some(verb.config.with_file_name(FILE_NAME)),
+        file => file.clone(),
     };
-    let file = verb
-        .file
-        .clone()
-        .or((!host.stdout_is_terminal).then_some(default));
     let key = RecoveryKey::generate();
     // The user must have the key before any server encrypts for it.
     let advice = deliver(&key, file.as_deref(), host.stdout)?;
@@ -85,6 +90,106 @@ pub(in crate::local_verbs) fn create(
     }
     let outcome = wait_for_members(&config, &key.id(), host)?;
     Ok(host.report_on(file.as_deref(), &outcome)?)
+}
+
+fn create_without_cluster(
+    verb: &BackupRecoveryKey,
+    writer_file: &Path,
+    host: &mut Host<'_>,
+) -> anyhow::Result<()> {
+    ensure!(
+        !writer_file.exists(),
+        "{} exists; choose another -writerKeyFile",
+        writer_file.display()
+    );
+    ensure!(verb.file.is_some() || host.stdout_is_terminal, NO_TERMINAL);
+    let key = match verb.file.as_ref().filter(|file| file.exists()) {
+        Some(file) => read(Some(file))?,
+        None => {
+            let key = RecoveryKey::generate();
+            let advice = deliver(&key, verb.file.as_deref(), host.stdout)?;
+            host.report_on(verb.file.as_deref(), &advice)?;
+            key
+        }
+    };
+    let bytes = key
+        .writer_key("", host.now_unix_s.unsigned_abs())
+        .to_bytes();
+    let written = chancery_base::NewFile::beside(writer_file, 0o600)
+        .and_then(|file| file.finish(&bytes, writer_file));
+    written.with_context(|| format!("cannot write {}", writer_file.display()))?;
+    let text = format!(
+        "The key in {} writes backups for the recovery key {}, but cannot read them. Give it only to the servers.\n",
+        writer_file.display(),
+        key.id()
+    );
+    Ok(host.report_on(verb.file.as_deref(), &text)?)
+}
+
+/// What the flags of a restore mean for the search in an object store.
+pub(in crate::local_verbs) fn wanted(flags: &RestoreFlags, now: i64) -> anyhow::Result<Wanted> {
+    let file = flags
+        .new_recovery_key_file
+        .as_ref()
+        .filter(|file| file.exists());
+    Ok(Wanted {
+        before_s: flags.undo_from.map(|time| time.start(now).seconds()),
+        newer_key: file.map(|file| read(Some(file))).transpose()?,
+    })
+}
+
+/// Chooses the key for the backups of a restored or recovered cluster.
+pub(in crate::local_verbs) struct AfterRestore<'a> {
+    /// The key that this server has.
+    pub(in crate::local_verbs) own: Option<WriterKey>,
+    pub(in crate::local_verbs) backup: Option<&'a Backup>,
+    pub(in crate::local_verbs) checked: &'a Checked,
+    pub(in crate::local_verbs) flags: &'a RestoreFlags,
+}
+
+impl AfterRestore<'_> {
+    /// Never returns a key that was replaced, because it may have leaked.
+    pub(in crate::local_verbs) fn choose(
+        self,
+        may_create: bool,
+        say: &mut dyn FnMut(&str) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Option<WriterKey>> {
+        let opening = self.backup.and_then(|backup| backup.key.as_ref());
+        let is_replaced = |id: &str| {
+            self.checked.replay.has_replaced(id)
+                || opening.is_some_and(|key| key.id() == id)
+                    && self.backup.is_some_and(|backup| backup.is_key_replaced)
+        };
+        let Some(file) = &self.flags.new_recovery_key_file else {
+            let key = self.own.or(opening.map(|key| key.writer_key("", 1)));
+            if let Some(id) = key.as_ref().map(WriterKey::id).filter(|id| is_replaced(id)) {
+                bail!(
+                    "nothing was changed, because the recovery key {id} was replaced later, and may have leaked. Add \
+                     -newRecoveryKeyFile FILE with the current key; if FILE does not exist, a new key is written to it"
+                );
+            }
+            return Ok(key);
+        };
+        let key = match file.exists() {
+            true => read(Some(file))?,
+            false if !may_create => return Ok(None),
+            false => {
+                let key = RecoveryKey::generate();
+                say(&deliver(&key, Some(file), &mut std::io::sink())?)?;
+                key
+            }
+        };
+        ensure!(
+            !is_replaced(&key.id()),
+            "the recovery key in {} was replaced too; name the current one, or a new file",
+            file.display()
+        );
+        say(&format!(
+            "New backups are for the recovery key {}.\n",
+            key.id()
+        ))?;
+        Ok(Some(key.writer_key("", environment::now().unsigned_abs())))
+    }
 }
 
 /// Writes a new key to a new file, or else into the returned text, which says what to do with it.

@@ -1,18 +1,14 @@
-//! `backup verify` of a full backup: does what `init -restore` would, in temporary folders.
+//! `backup verify` of a full backup: does what `init -restore` would, in a temporary folder. Keys stay in memory.
 
-use std::io::Read;
-
-use anyhow::Context as _;
+use anyhow::bail;
 use chancery_commands::BackupVerify;
 use chancery_config::set_key;
-use chancery_server_config::{Config, Keys};
+use chancery_raft_store::model::Authority;
+use chancery_server_config::Config;
 use serde::Serialize;
 
-use super::recovery_key;
-use super::report::Report;
-use super::roots::Continuation;
-use crate::backup::key_files::private_folder;
-use crate::backup::{FullBackup, Input, Replay};
+use crate::backup::roots::{self, Continuation};
+use crate::backup::{Backup, Options, Purpose, ReplayReport, temporary_folder};
 use crate::local_verbs::setup::use_token;
 
 /// What the report has for a full backup.
@@ -23,27 +19,24 @@ pub(super) struct Rehearsal {
     pub(super) ca_key: Option<String>,
     pub(super) servers: Vec<String>,
     pub(super) lacks: Vec<String>,
+    /// What a restore would apply from the admin logs that came with the backup.
+    pub(super) replay: ReplayReport,
 }
 
-pub(super) fn run(verb: &BackupVerify, stdin: &mut dyn Read, now: i64) -> anyhow::Result<Report> {
-    let key = recovery_key::read(verb.recovery_key_file.as_ref())?;
-    let mut stdin = stdin.take(u64::MAX);
-    let file = &verb.backup.file;
-    let backup = FullBackup::open(Input::named(file, &mut stdin), &key)?;
+pub(super) fn run(verb: &BackupVerify, backup: &Backup) -> anyhow::Result<Rehearsal> {
     let problems = &backup.manifest.problems;
     anyhow::ensure!(
         problems.is_empty(),
         "the backup is incomplete, because its server could not read {}",
         problems.join("; ")
     );
-
     let mut settings = backup.settings.clone();
     let _unpacked = backup.unpack(&mut settings)?;
-    let scratch = tempfile::tempdir()?;
+    let scratch = temporary_folder()?;
     set_key(
         &mut settings,
         "data_dir",
-        scratch.path().join("data").display().to_string().into(),
+        scratch.path().display().to_string().into(),
     );
     if let Some(pin_file) = &verb.pin_file {
         use_token(
@@ -53,35 +46,29 @@ pub(super) fn run(verb: &BackupVerify, stdin: &mut dyn Read, now: i64) -> anyhow
         )?;
     }
     let config = Config::parse(&settings.to_string(), "the settings in the backup")?;
-    backup
-        .restore(&config, String::new(), false, Replay::default())
-        .context("cannot restore the state in a temporary folder")?;
-
-    let can_try = match config.keys {
-        Keys::Pkcs11(_) => verb.pin_file.is_some(),
-        Keys::Plugin { .. } => false,
-        Keys::Disk(_) | Keys::Memory => true,
+    let in_token = |authority: &Authority| match verb.pin_file {
+        Some(_) => roots::in_token(&config, authority),
+        None => Err("no -pinFile is given".to_owned()),
     };
-    let ca_key = if can_try || backup.facts.signing_authorities(now).next().is_none() {
-        let folder = private_folder()?;
-        let config_file = folder.path().join("chancery.toml");
-        std::fs::write(&config_file, settings.to_string())?;
-        Some(Continuation::find(
-            &config,
-            &config_file,
-            &backup.facts,
-            now,
-        )?)
-    } else {
-        Continuation::in_files(&config, &backup.facts, now)?
+    let options = Options {
+        purpose: Purpose::Rehearsal,
+        ..Options::default()
     };
-    let bytes = file
-        .metadata()
-        .map_or(u64::MAX - stdin.limit(), |found| found.len());
-    let mut report = Report::new(file, bytes, &backup.survey, true);
-    report.full = Some(Rehearsal {
-        recovery_key_id: key.id(),
-        ca_key: ca_key.map(|found| found.to_string()),
+    let restore = backup.check(&config, &options, &[&backup.open_keys()?], &in_token)?;
+    let ca_key = match &restore.checked.continuation {
+        Some(Continuation::Untried(why)) if verb.pin_file.is_some() => {
+            bail!("found no usable key for a root that hosts trust, because {why}")
+        }
+        Some(Continuation::Untried(_)) | None => None,
+        Some(found) => Some(found.to_string()),
+    };
+    Ok(Rehearsal {
+        recovery_key_id: backup
+            .key
+            .as_ref()
+            .map(chancery_backup::RecoveryKey::id)
+            .unwrap_or_default(),
+        ca_key,
         servers: backup
             .facts
             .members
@@ -89,6 +76,6 @@ pub(super) fn run(verb: &BackupVerify, stdin: &mut dyn Read, now: i64) -> anyhow
             .map(|member| member.api_address.clone())
             .collect(),
         lacks: backup.manifest.lacks.clone(),
-    });
-    Ok(report)
+        replay: restore.rehearse(&config)?,
+    })
 }

@@ -97,10 +97,7 @@ fn test_keys(
 }
 
 /// Runs [`use_key`] in a new process, whose calls all have a deadline. Returns the public key.
-pub(in crate::local_verbs) fn second_process(
-    config: &Path,
-    key: &KeyRef,
-) -> Result<Vec<u8>, String> {
+pub(crate) fn second_process(config: &Path, key: &KeyRef) -> Result<Vec<u8>, String> {
     let output = std::env::current_exe().and_then(|program| {
         let mut command = Command::new(program);
         command.args(["hsm", "check", "-config"]).arg(config);

@@ -1,6 +1,7 @@
 //! The recovery key of a new cluster.
 
 use std::io::IsTerminal as _;
+use std::path::PathBuf;
 
 use anyhow::{bail, ensure};
 use chancery_backup::{Folder, RecoveryKey};
@@ -10,6 +11,21 @@ use chancery_setup::Machine;
 
 use super::membership;
 use crate::local_verbs::backup::recovery_key::{deliver, read};
+
+/// The file for the key, or `None` for the terminal. On a packaged server, a default file would stay beside the backups.
+pub(super) fn destination(
+    machine: &Machine<'_>,
+    flags: &NodeFlags,
+) -> anyhow::Result<Option<PathBuf>> {
+    if flags.recovery_key_file.is_some() || std::io::stdout().is_terminal() {
+        return Ok(flags.recovery_key_file.clone());
+    }
+    ensure!(
+        !machine.is_packaged(),
+        "there is no terminal to show the recovery key; pass -recoveryKeyFile FILE, and move that file off this machine"
+    );
+    Ok(Some(machine.secret("recovery-key")))
+}
 
 /// Gives a server that has not started yet its key, also when an interrupted command is repeated.
 pub(super) fn create(
@@ -39,11 +55,7 @@ pub(super) fn create(
         }
         return Ok(());
     }
-    let default = machine.stored(&machine.secret("recovery-key"));
-    let file = flags
-        .recovery_key_file
-        .clone()
-        .or((!std::io::stdout().is_terminal()).then_some(default));
+    let file = destination(machine, flags)?;
     let key = match file.as_ref().filter(|file| file.exists()) {
         Some(file) => {
             let key = read(Some(file))?;

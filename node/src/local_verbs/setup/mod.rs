@@ -64,6 +64,7 @@ pub(super) fn init(verb: &Init, host: &mut Host<'_>) -> anyhow::Result<()> {
         );
         checks::clock(machine, host.now_unix_s)?;
         checks::all(machine, &draft, &offer)?;
+        first_key::destination(machine, &verb.node)?;
     }
     draft.write(machine)?;
     if member.is_none() {
@@ -159,6 +160,7 @@ async fn redeem(
             machine.say(NEW_DEPARTMENT)?;
             checks::is_unused(machine, config)?;
             checks::all(machine, &draft, &offer)?;
+            first_key::destination(machine, flags)?;
         }
         None => {
             checks::fits_cluster(machine, flags, &draft, &offer)?;
@@ -268,7 +270,7 @@ fn start(machine: &mut Machine<'_>, config: &Config, next: &str) -> anyhow::Resu
         return Ok(());
     }
     if !machine.is_packaged() {
-        machine.say(&format!("\nRun `chancery backup full -config {} -directory FOLDER` daily. Commands find this server after:\n  export SPIRE_SERVER_PRIVATE_SOCKET={}", machine.config_file().display(), socket.display()))?;
+        machine.say(&format!("\nFor daily backups, set backup.store or backup.directory in {}. Commands find this server after:\n  export SPIRE_SERVER_PRIVATE_SOCKET={}", machine.config_file().display(), socket.display()))?;
     }
     Ok(machine.say(match needs_certificate() {
         true => NEXT_OFFLINE,

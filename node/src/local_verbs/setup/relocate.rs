@@ -15,7 +15,7 @@ use chancery_setup::Machine;
 use toml::{Table, Value};
 
 use super::draft::{merge, of_node, read_table, text};
-use crate::backup::FullBackup;
+use crate::backup::Backup;
 
 /// The secrets that the service loads, by their keys.
 const CREDENTIALS: [(&str, &str); 3] = [
@@ -53,10 +53,12 @@ pub(super) fn settings(
         "cluster.secret_file",
         "recovery",
         "kubernetes.stateful_set",
+        "backup.key_file",
+        "backup.require_key",
     ] {
         remove(&mut table, key);
     }
-    for key in ["audit.directory", "log_file"] {
+    for key in ["audit.directory", "backup.directory", "log_file"] {
         if let Some(path) = remove(&mut table, key) {
             machine.say(&format!("Leaving out {key} = {path}, because it is not a folder of Chancery; -extraConfig can set it"))?;
         }
@@ -86,7 +88,7 @@ pub(super) fn settings(
 /// Gives each file a place in Chancery's own folders, whatever its old path was, and changes `settings` to match.
 pub(super) fn files<'a>(
     machine: &Machine<'_>,
-    backup: &'a FullBackup,
+    backup: &'a Backup,
     settings: &mut Table,
 ) -> BTreeMap<PathBuf, Restored<'a>> {
     let mut files = BTreeMap::from_iter(

@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use chancery_admin_client::{Host, text};
-use chancery_backup::{Facts, Folder};
+use chancery_api::chancery::invite::v1::RedeemResponse;
+use chancery_backup::Folder;
 use chancery_base::own_files::hand_over;
 use chancery_commands::Init;
 use chancery_issuance::upstream::parent::Enrolment;
+use chancery_raft_store::model::Authority;
 use chancery_server_config::{Config, Keys};
 use chancery_setup::{Machine, Program};
 
@@ -19,22 +22,28 @@ use super::draft::{Draft, read_table};
 use super::relocate::{self, Restored};
 use super::{checks, existing, hsm_check, membership, start};
 use crate::app;
-use crate::backup::{FullBackup, Input, NEW_ROOT, Replay, ReplayReport};
-use crate::local_verbs::backup::recovery_key;
-use crate::local_verbs::backup::roots::{self, Continuation};
+use crate::backup::key_files::OpenKeys;
+use crate::backup::roots::Continuation;
+use crate::backup::{Backup, Input, Options, Purpose, ReplayReport};
+use crate::local_verbs::backup::recovery_key::{self, AfterRestore};
 use crate::local_verbs::operator;
 use crate::local_verbs::server::errors;
 
 const ORIGIN: &str = "the restored configuration (change keys with -extraConfig)";
-const NEXT: &str = "\nNext, repeat the later locks that were not applied. Then let expired hosts return, and invite two more servers:\n  \
+const AFTER_DRILL: &str = "\nThis is a drill. No host trusts this server, and it has no parent and no backups. Look at the state, for example with\n\
+    `chancery entry list`, and then remove the server with `chancery set-aside -yes`, and the same -dir if you gave one.";
+const NEXT: &str = "\nNext, repeat the locks and deletions from the time without a log. Then let expired hosts return, and invite two more servers:\n  \
     chancery agent allow-returns\n  chancery invite server -count 2";
 
 pub(super) fn run(verb: &Init, file: &Path, host: &mut Host<'_>) -> anyhow::Result<()> {
     let by = operator(host);
     let now = host.now_unix_s;
     let machine = &mut Machine::new(Program::Server, &verb.node.setup, host.stdout)?;
-    let key = recovery_key::read(verb.node.recovery_key_file.as_ref())?;
-    let backup = FullBackup::open(Input::named(file, &mut *host.stdin), &key)?;
+    let read_key = || recovery_key::read(verb.node.recovery_key_file.as_ref());
+    let wanted = recovery_key::wanted(&verb.checks, now)?;
+    let backup = Backup::open(Input::named(file, &mut *host.stdin), &wanted, read_key)?;
+    // A drill and a backup of the state get the settings of a new cluster.
+    let has_own_settings = backup.is_full() && !verb.drill;
     let trust_domain = &backup.survey.cluster.trust_domain;
     ensure!(
         verb.trust_domain
@@ -42,18 +51,17 @@ pub(super) fn run(verb: &Init, file: &Path, host: &mut Host<'_>) -> anyhow::Resu
             .is_none_or(|given| given == trust_domain),
         "the backup is for the trust domain {trust_domain}; correct -trustDomain, or use another file"
     );
-    let saved_at = backup
-        .survey
-        .header
-        .origin
-        .as_ref()
-        .map_or(0, |origin| origin.created_at_ms / 1_000);
+    let saved_at = backup.saved_at();
     machine.say(&format!(
         "The backup of {trust_domain} is from {} ({})",
         text::date(saved_at),
         text::relative(saved_at, now)
     ))?;
 
+    backup
+        .warnings
+        .iter()
+        .try_for_each(|warning| machine.say(&format!("Warning: {warning}")))?;
     let path = machine.config_file();
     if path.exists() {
         let Some(config) = Config::load(&path)
@@ -66,24 +74,40 @@ pub(super) fn run(verb: &Init, file: &Path, host: &mut Host<'_>) -> anyhow::Resu
             )));
         };
         existing::flags(machine, &verb.node, &read_table(&path)?, &config, false)?;
-        if backup.key_files().next().is_some() {
+        if has_own_settings && backup.key_files().next().is_some() {
             existing::key_files(machine, &config)?;
         }
         machine.say("This server is restored from it already.")?;
         note_ignored_archive(machine, verb)?;
-        return finish(machine, &config, &backup);
+        return finish(machine, verb, &config, &backup);
     }
 
-    let mut settings = relocate::settings(machine, &verb.node, &backup.settings)?;
-    let mut stand_in = settings.clone();
-    let _unpacked = backup.unpack(&mut stand_in)?;
-    let files = relocate::files(machine, &backup, &mut settings);
-    let draft = Draft::restored(
-        machine,
-        &verb.node,
-        settings,
-        Config::parse(&stand_in.to_string(), ORIGIN)?,
-    )?;
+    let (mut files, mut keys) = (BTreeMap::new(), OpenKeys::default());
+    let _unpacked;
+    let draft = if has_own_settings {
+        let mut settings = relocate::settings(machine, &verb.node, &backup.settings)?;
+        let mut stand_in = settings.clone();
+        _unpacked = backup.unpack(&mut stand_in)?;
+        (files, keys) = (
+            relocate::files(machine, &backup, &mut settings),
+            backup.open_keys()?,
+        );
+        Draft::restored(
+            machine,
+            &verb.node,
+            settings,
+            Config::parse(&stand_in.to_string(), ORIGIN)?,
+        )?
+    } else {
+        Draft::new(
+            machine,
+            &verb.node,
+            &RedeemResponse {
+                trust_domain: trust_domain.clone(),
+                ..Default::default()
+            },
+        )?
+    };
     let is_restored = backup.is_restored_in(&draft.config.data_dir);
     if let Some(member) = membership(&draft.config)?.filter(|_| !is_restored) {
         return Err(machine.conflict(&format!(
@@ -95,52 +119,82 @@ pub(super) fn run(verb: &Init, file: &Path, host: &mut Host<'_>) -> anyhow::Resu
     checks::clock(machine, now)?;
     checks::show_address(machine, &draft.config)?;
     checks::ports(&draft.config)?;
-    let replay = Replay::after_backup(&draft.config, &verb.replay, &backup.survey, &backup.facts)?;
-    let found = continuation(machine, &draft, &replay.facts, now)?;
-    let lacks_shared_keys = matches!(draft.config.keys, Keys::Pkcs11(_))
-        && !matches!(found, Some(Continuation::Key(_)));
-    match found {
-        Some(found) => machine.say(&format!("Hosts will trust this server: {found}"))?,
-        None if matches!(draft.config.keys, Keys::Plugin { .. }) => ensure!(
-            verb.accept_new_roots,
-            "the keys of a plugin cannot be tried before the server runs. Pass -acceptNewRoots: the roots stay if the plugin has their shared keys"
+    let config = &draft.config;
+    let in_token = matches!(config.keys, Keys::Pkcs11(_))
+        .then(|| hsm_check::run(machine, &draft))
+        .transpose()?;
+    if in_token.is_some() {
+        machine.say("The HSM works")?;
+    }
+    // The report lists the token's keys, each label followed by something else than a digit.
+    let in_token = |authority: &Authority| {
+        let mut after = in_token
+            .iter()
+            .flat_map(|report| report.split(&authority.key_label).skip(1));
+        Ok(after.any(|rest| !rest.starts_with(|next: char| next.is_ascii_digit())))
+    };
+    let purpose = if verb.drill {
+        Purpose::Drill
+    } else {
+        Purpose::Replace
+    };
+    let options = Options {
+        purpose,
+        ..Options::of_flags(&verb.checks, now)
+    };
+    let restore = backup.check(config, &options, &[&keys], &in_token)?;
+    match &restore.checked.continuation {
+        Some(Continuation::Untried(why)) => ensure!(
+            options.accept_new_roots,
+            "{why}. Pass -acceptNewRoots: the roots stay if the plugin has their shared keys"
         ),
-        None if verb.accept_new_roots => machine.say(
+        Some(found) => machine.say(&format!("Hosts will trust this server: {found}"))?,
+        None if verb.drill => {}
+        None => machine.say(
             "Warning: the cluster gets new roots. Every host and department must join again.",
         )?,
-        None if replay.leaves_no_root => bail!(
-            "hosts would not trust this server. {NEW_ROOT}\nTo continue, pass -acceptNewRoots."
-        ),
-        None => bail!(
-            "{}\nUse an earlier backup or another server's, or name the token with -hsm. To start with new roots, pass -acceptNewRoots.",
-            roots::missing(&replay.facts, now)
-        ),
     }
-
-    note_older_root(machine, &backup, now)?;
+    let mut key = None;
+    if !verb.drill {
+        note_older_root(machine, &backup, now)?;
+        let choice = AfterRestore {
+            own: None,
+            backup: Some(&backup),
+            checked: &restore.checked,
+            flags: &verb.checks,
+        };
+        key = choice.choose(!machine.is_dry_run(), &mut |text| {
+            Ok(machine.say(text.trim_end())?)
+        })?;
+    }
     write_files(machine, &files, &draft)?;
-    if !machine.is_dry_run() && !is_restored {
+    if is_restored {
+        note_ignored_archive(machine, verb)?;
+    } else if machine.is_dry_run() {
+        machine.say(restore.rehearse(config)?.to_string().trim_end())?;
+    } else {
         let mut config = Config::parse(&draft.table.to_string(), ORIGIN)?;
         config.cluster.join_token_file = None;
-        app::check_start(&config).map_err(|problems| errors(Path::new(ORIGIN), problems))?;
+        // Otherwise the passphrase does not exist yet.
+        if has_own_settings {
+            app::check_start(&config).map_err(|problems| errors(Path::new(ORIGIN), problems))?;
+        }
+        let lock = Arc::new(app::lock_data_dir(&config.data_dir)?);
         // The restore passes it to the new cluster.
-        Folder::of(&config.data_dir).set_key(&key.writer_key("", 1))?;
-        let begun = backup
-            .restore(&config, by, lacks_shared_keys, replay)?
-            .begun;
+        key.map(|key| Folder::of(&config.data_dir).set_key(&key))
+            .transpose()?;
+        let begun = restore.run(&config, lock, by)?.begun;
         machine.say(&format!(
             "Restored cluster {} as cluster {}",
             begun.past.cluster_id, begun.cluster_id
         ))?;
-    } else if is_restored {
-        note_ignored_archive(machine, verb)?;
     }
     draft.write(machine)?;
-    finish(machine, &draft.config, &backup)
+    finish(machine, verb, config, &backup)
 }
 
 fn note_ignored_archive(machine: &mut Machine<'_>, verb: &Init) -> anyhow::Result<()> {
-    if verb.replay.audit_archive.is_some() {
+    if verb.checks.audit_archive.is_some() {
         machine.say("Warning: only the first run applies an archive. To restore again with this one, first run `chancery set-aside -yes`.")?;
     }
     Ok(())
@@ -179,27 +233,8 @@ fn check_room(
     Ok(())
 }
 
-fn continuation(
-    machine: &mut Machine<'_>,
-    draft: &Draft,
-    facts: &Facts,
-    now: i64,
-) -> anyhow::Result<Option<Continuation>> {
-    if matches!(draft.config.keys, Keys::Pkcs11(_)) {
-        let report = hsm_check::run(machine, draft)?;
-        machine.say("The HSM works")?;
-        if let Some(authority) = facts
-            .signing_authorities(now)
-            .find(|authority| report.contains(&authority.key_label))
-        {
-            return Ok(Some(Continuation::Key(authority.id.clone())));
-        }
-    }
-    Continuation::in_files(&draft.config, facts, now)
-}
-
 /// A host learns the root of a new server only while it is connected.
-fn note_older_root(machine: &mut Machine<'_>, backup: &FullBackup, now: i64) -> anyhow::Result<()> {
+fn note_older_root(machine: &mut Machine<'_>, backup: &Backup, now: i64) -> anyhow::Result<()> {
     let writer = backup
         .survey
         .header
@@ -257,9 +292,17 @@ fn write_files(
     Ok(())
 }
 
-fn finish(machine: &mut Machine<'_>, config: &Config, backup: &FullBackup) -> anyhow::Result<()> {
+fn finish(
+    machine: &mut Machine<'_>,
+    verb: &Init,
+    config: &Config,
+    backup: &Backup,
+) -> anyhow::Result<()> {
     if let Some(report) = ReplayReport::load(&config.data_dir) {
         machine.say(report.to_string().trim_end())?;
+    }
+    if verb.drill {
+        return start(machine, config, AFTER_DRILL);
     }
     let known = Vec::from_iter(
         backup

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use chancery_api::chancery::backup::v1::{SaveRequest, SaveResponse};
+use chancery_api::chancery::backup::v1::{ConfirmResponse, SaveRequest, SaveResponse};
 use chancery_commands::testing::{Answer, FakeServer, Outcome};
 use chancery_raft_store::{codec, snapshot};
 
@@ -22,6 +22,10 @@ fn sent(chunk: Vec<u8>) -> Answer {
     Answer::ok(SAVE, &SaveResponse { chunk })
 }
 
+fn confirmed() -> Answer {
+    Answer::ok("/chancery.backup.v1.Backup/Confirm", &ConfirmResponse {})
+}
+
 fn names(folder: &Path) -> Vec<String> {
     let mut names: Vec<_> = fs::read_dir(folder)
         .unwrap()
@@ -35,7 +39,7 @@ fn names(folder: &Path) -> Vec<String> {
 fn backup_save_file_exists_needs_force() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("c.backup");
-    let server = FakeServer::start([sent(sample()), sent(sample())]);
+    let server = FakeServer::start([sent(sample()), confirmed(), sent(sample()), confirmed()]);
     let line = format!("backup save -file {}", file.display());
     let outcome = run_at(&server, &line);
     assert!(outcome.success, "{}", outcome.err);
@@ -62,8 +66,7 @@ fn backup_save_file_exists_needs_force() {
     assert_eq!(report["cluster_id"], "c");
     assert_eq!(report["verified"], true);
     assert!(report["stale_ms"].is_null());
-    let asked: Vec<SaveRequest> = server.requests();
-    let asked: Vec<_> = asked.iter().map(|request| request.stale_ok).collect();
+    let asked = [0, 2].map(|at| server.request::<SaveRequest>(at).stale_ok);
     assert_eq!(asked, [false, true]);
     server.all_answered();
 }
@@ -313,7 +316,7 @@ fn backup_restore_needs_same_trust_domain_and_empty_directory() {
     );
     fs::remove_file(data.join("notes")).unwrap();
 
-    let done = restore("example.org", &["-output", "json"]);
+    let done = restore("example.org", &["-output", "json", "-acceptNewRoots"]);
     let report: serde_json::Value = serde_json::from_str(&done.out).unwrap();
     assert_eq!(report["how"], "restored");
     assert_eq!(
@@ -326,6 +329,7 @@ fn backup_restore_needs_same_trust_domain_and_empty_directory() {
         [
             "identity",
             "lock",
+            "restored-from",
             "restored-from.replay",
             "snapshots",
             "store"
@@ -333,7 +337,7 @@ fn backup_restore_needs_same_trust_domain_and_empty_directory() {
     );
     let again = restore("example.org", &[]);
     assert!(
-        again.err.contains("is not empty, it holds identity"),
+        again.success && again.err.contains("restored from that backup already"),
         "{}",
         again.err
     );
@@ -358,9 +362,9 @@ fn cluster_recover_needs_a_node_and_yes() {
 
     let file = folder.path().join("c.backup");
     fs::write(&file, sample()).unwrap();
-    assert!(run_on("restore", &file, &["-config", &ours]).success);
+    assert!(run_on("restore", &file, &["-config", &ours, "-acceptNewRoots"]).success);
     let before = names(&folder.path().join("data"));
-    let asked = line(&ours, &[]);
+    let asked = line(&ours, &["-acceptNewRoots"]);
     assert!(
         asked.err.contains("RECOVERY FROM ONE SURVIVOR: node 3"),
         "{}",
@@ -389,7 +393,7 @@ fn cluster_recover_needs_a_node_and_yes() {
         doubtful.err
     );
     fs::remove_file(quarantine).unwrap();
-    let done = line(&ours, &["-yes", "-output", "json"]);
+    let done = line(&ours, &["-yes", "-output", "json", "-acceptNewRoots"]);
     assert!(done.success, "{}", done.err);
     let report: serde_json::Value = serde_json::from_str(&done.out).unwrap();
     assert_eq!(
@@ -399,7 +403,13 @@ fn cluster_recover_needs_a_node_and_yes() {
     let kept = report["kept_in"].as_str().unwrap();
     assert_eq!(
         names(Path::new(kept)),
-        ["identity", "restored-from.replay", "snapshots", "store"]
+        [
+            "identity",
+            "restored-from",
+            "restored-from.replay",
+            "snapshots",
+            "store"
+        ]
     );
     let lost = folder.path().join("data").join("store");
     fs::rename(&lost, folder.path().join("lost")).unwrap();

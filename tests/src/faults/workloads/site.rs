@@ -107,8 +107,6 @@ impl Site {
                 .await?
                 .into_inner()
                 .conditions;
-            // It says what a full disk has cost, and stays for an hour.
-            conditions.retain(|condition| condition.name != "audit_retention_cut");
             // The simulated hosts of each round end with it, and the cluster rightly reports that.
             conditions.retain(|condition| condition.name != "hosts_vanished");
             check_empty(socket, &conditions)?;

@@ -95,14 +95,13 @@ async fn revoke_waits(also: Also) -> anyhow::Result<()> {
     })
     .await?;
     let next = cluster.authority(node, "x509", "prepare", "")?;
+    // The new date causes a renewal too, which may come between the activation and the taint.
+    let renewals = || host.log().matches("rotated agent SVID").count();
+    let before = renewals();
     cluster.authority(node, "x509", "activate", &next)?;
     cluster.authority(node, "x509", "taint", old)?;
     eventually("the agent's own new SVID", LIMIT, || async {
-        let log = host.log();
-        let after = log.split_once("Agent SVID is tainted");
-        Ok(after
-            .filter(|(_, log)| log.contains("rotated agent SVID"))
-            .map(drop))
+        Ok((renewals() > before).then_some(()))
     })
     .await
     .with_context(|| host.log())?;

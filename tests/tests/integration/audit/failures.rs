@@ -7,7 +7,6 @@ use anyhow::{Context as _, ensure};
 use chancery_tests::agent::Agent;
 use chancery_tests::cluster::{Cluster, Node, entry_ids, eventually, text};
 use chancery_tests::faults::tracer::Tracer;
-use tonic::Code;
 
 use super::{LIMIT, call, directory, run, search, segments, start, verify};
 use crate::disks::node::{gone, order, stop, write};
@@ -94,7 +93,7 @@ async fn crash_around_apply_records_the_change_once() -> anyhow::Result<()> {
 #[tokio::test]
 async fn on_failure_continue_counts_lost_events_and_records_the_gap_after_a_restart()
 -> anyhow::Result<()> {
-    let mut cluster = start(1, "", "")?;
+    let mut cluster = start(1, "", "\n[audit]\non_failure = \"continue\"\n")?;
     let node = only(&cluster);
     let blocker = block(&node, "issuance")?;
     for _ in 0..3 {
@@ -128,37 +127,27 @@ async fn on_failure_continue_counts_lost_events_and_records_the_gap_after_a_rest
 }
 
 #[tokio::test]
-async fn on_failure_refuse_issues_and_changes_nothing_until_the_log_works() -> anyhow::Result<()> {
-    let cluster = start(1, "", "\n[audit]\non_failure = \"refuse\"\n")?;
+async fn issuance_log_that_cannot_be_written_stops_only_svids_of_workloads() -> anyhow::Result<()> {
+    let cluster = start(1, "", "")?;
     let node = only(&cluster);
-    let token = cluster.token(&node).await?;
     let blocker = block(&node, "issuance")?;
-    let create = "entry create -parentID spiffe://example.org/a -spiffeID spiffe://example.org/b -selector a:b";
-    for line in [MINT, MINT, create] {
-        let output = call(&cluster, &node, line)?;
+    for _ in 0..2 {
+        let output = call(&cluster, &node, MINT)?;
         let is_refused = output.stdout.is_empty() && text(&output).contains("Unavailable");
-        ensure!(
-            is_refused && !output.status.success(),
-            "{line}: {}",
-            text(&output)
-        );
+        ensure!(is_refused && !output.status.success(), "{}", text(&output));
     }
-    let attested = Agent::attest(&node.api, &cluster.trust()?, &token, None).await;
-    let status = attested
-        .err()
-        .context("it attested")?
-        .downcast::<tonic::Status>()?;
-    ensure!(status.code() == Code::Unavailable);
-    let status = cluster.status(&node)?;
+    write(&cluster, &node, "/meanwhile").await?;
+    let token = cluster.token(&node).await?;
+    Agent::attest(&node.api, &cluster.trust()?, &token, None).await?;
+    let condition = cluster.condition(&node, "audit_failing").await?.to_string();
     ensure!(
-        status["ready"] == false && status.to_string().contains("audit_failing"),
-        "{status}"
+        condition.contains("issues no SVIDs to workloads; 1 events are lost"),
+        "{condition}"
     );
-    ensure!(entry_ids(&node).await?.is_empty());
+    ensure!(cluster.status(&node)?["ready"] == true);
 
     fs::remove_file(blocker)?;
     cluster.until_well(&node).await?;
-    Agent::attest(&node.api, &cluster.trust()?, &token, None).await?;
     run(&cluster, &node, MINT)?;
     Ok(())
 }

@@ -364,6 +364,7 @@ async fn every_method_with_empty_request_answers_without_internal_error() -> any
                     "upstream authority is not configured",
                     "there is no other voter",
                     "no rotation is open",
+                    "this node has sent no backup that waits for a confirmation",
                     "this server has no registrar; set kubernetes.registrars",
                     "this node keeps no keys in a PKCS#11 token",
                 ]

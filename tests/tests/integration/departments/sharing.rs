@@ -322,14 +322,17 @@ async fn backup_restore_lists_what_it_undoes_and_refuses_earlier_job_tokens() ->
         "backup restore -config {config} -file {}",
         backup.display()
     ))?;
-    assert_eq!(
-        restored["commands_to_repeat"],
-        serde_json::json!([format!("chancery {}", later[2])])
-    );
+    assert_eq!(restored["commands_to_repeat"], serde_json::json!([]));
     let banned = agent.replace("spiffe://example.org", "banned ");
     assert_eq!(
         restored["replay"]["applied"],
-        serde_json::json!(["suspended a", banned, "suspended b", "resumed b"])
+        serde_json::json!([
+            "suspended a",
+            banned,
+            "deleted the role editor of job:a",
+            "suspended b",
+            "resumed b"
+        ])
     );
 
     cluster.restart("1", &[])?;

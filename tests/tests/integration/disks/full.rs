@@ -84,7 +84,7 @@ impl Small {
             if output.status.success() && (bytes > 0 || free(&self.0)? == 0) {
                 break;
             }
-            // The node may have written, or deleted old audit events, in the meantime.
+            // The node may have written in the meantime.
             ensure!(left > 0, "fallocate: {output:?}");
         }
         Ok(())
@@ -373,11 +373,12 @@ async fn follower_with_full_disk_pauses_writes_keeps_signing_and_stops_on_sigter
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn audit_log_on_a_filling_disk_gives_way_to_the_store() -> anyhow::Result<()> {
+async fn audit_log_on_a_filling_disk_keeps_its_events_and_leaves_room_to_the_store()
+-> anyhow::Result<()> {
     let mut cluster = Cluster::start(&Options {
         nodes: 1,
         keys: "disk",
-        extra: &format!("{SETTINGS}[audit.issuance]\nmax_size_mib = 2\n"),
+        extra: &format!("{SETTINGS}[audit]\nreserve_mib = 1\nissuance.max_size_mib = 4\n"),
         ..Options::default()
     })?;
     let small = Small::under(&mut cluster, "1").await?;
@@ -386,71 +387,30 @@ async fn audit_log_on_a_filling_disk_gives_way_to_the_store() -> anyhow::Result<
         "jwt mint -spiffeID spiffe://example.org/a -audience {}",
         "x".repeat(15_000)
     );
-    eventually("a second segment", LIMIT, || async {
+    let mut minted = 0;
+    while !node.data_dir.join("audit/issuance").exists()
+        || fs::read_dir(node.data_dir.join("audit/issuance"))?.count() < 2
+    {
         audit::run(&cluster, node, &mint)?;
-        Ok((fs::read_dir(node.data_dir.join("audit/issuance"))?.count() > 1).then_some(()))
-    })
-    .await?;
+        minted += 1;
+        ensure!(minted < 150, "the log has no second segment");
+    }
 
-    // Old events go first, then new ones are lost, and the store still takes changes.
-    small.leave(56 * MIB)?;
-    cluster.condition(node, "audit_retention_cut").await?;
-    small.leave(44 * MIB)?;
-    eventually("a lost event", LIMIT, || async {
-        audit::run(&cluster, node, &mint)?;
-        Ok(chancery_tests::conditions::find(
-            &cluster.status(node)?,
-            "audit_failing",
-        ))
-    })
-    .await?;
+    small.leave(35 * MIB)?;
+    cluster.condition(node, "audit_disk_low").await?;
+    let before = minted;
+    while audit::run(&cluster, node, &mint).is_ok() {
+        minted += 1;
+        ensure!(minted < before + 100, "the reserve is not used up");
+    }
+    ensure!(minted > before + 40, "the reserve took {}", minted - before);
+    cluster.condition(node, "audit_failing").await?;
     let id = write(&cluster, node, "/still").await?;
     ensure!(audit::search(&cluster, node, &format!("-entry {id}"))?.len() == 1);
 
     small.empty()?;
-    eventually("the event about the gap", LIMIT, || async {
-        Ok(audit::search(&cluster, node, "-event events_lost")?.pop())
-    })
-    .await?;
-    let (is_intact, page) = audit::verify(&node.data_dir, &[])?;
-    ensure!(is_intact, "{page}");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn admin_audit_log_gives_way_only_if_that_lets_the_store_continue() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Options {
-        nodes: 1,
-        keys: "memory",
-        extra: &format!("{SETTINGS}[audit]\nto_log = false\n[audit.admin]\nmax_size_mib = 16\n"),
-        ..Options::default()
-    })?;
-    let small = Small::under(&mut cluster, "1").await?;
-    let node = cluster.node("1")?;
-    let mut batch = 0;
-    eventually("four segments", 2 * LIMIT, || {
-        batch += 1;
-        let entry = |n| cluster.entry("/p", &format!("/{batch}/{n}/{}", "x".repeat(1_500)));
-        let created = cluster.create(node, (0..50).map(entry).collect());
-        async {
-            created.await?;
-            Ok((fs::read_dir(node.data_dir.join("audit/admin"))?.count() > 4).then_some(()))
-        }
-    })
-    .await?;
-    let deletions = || audit::search(&cluster, node, "-log admin -event segments_deleted");
-
-    small.leave(18 * MIB)?;
-    cluster.condition(node, "audit_disk_low").await?;
-    refused(&cluster, node, "/refused").await?;
-    ensure!(deletions()?.is_empty(), "events were deleted in vain");
-
-    small.empty()?;
-    small.leave(35 * MIB)?;
-    cluster.condition(node, "audit_admin_log_cut").await?;
-    accepted(&cluster, node, "/again").await?;
-    ensure!(!deletions()?.is_empty());
-    small.empty()?;
+    cluster.until_well(node).await?;
+    ensure!(audit::search(&cluster, node, "-event minted_jwt_svid")?.len() == minted);
     let (is_intact, page) = audit::verify(&node.data_dir, &[])?;
     ensure!(is_intact, "{page}");
     Ok(())

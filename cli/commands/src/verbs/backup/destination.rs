@@ -119,6 +119,12 @@ impl ReceivedBackup {
         self.part.path()
     }
 
+    /// Whether it goes to a directory of backups.
+    #[must_use]
+    pub fn is_for_directory(&self) -> bool {
+        self.destination.directory.is_some()
+    }
+
     /// The format of the report on it.
     #[must_use]
     pub fn output(&self) -> Format {

@@ -45,15 +45,19 @@ pub struct BackupRecoveryKey {
     /// Replaces the cluster's key. Existing backups still need the old one
     #[arg(long)]
     pub replace: bool,
-    /// New file for the key, or - for standard output. By default a terminal shows it; without one it goes to /etc/credstore/chancery.recovery-key
+    /// New file for the key, or - for standard output. By default a terminal shows it
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
+    /// Calls no server, and writes the key that servers need to this new file, for backup.key_file or the chart's Secret. If -file exists, its key is used
+    #[arg(long = "writerKeyFile", value_name = "FILE", conflicts_with_all = ["replace", "config", "expand_env"], value_parser = chancery_cli::not_stdout())]
+    pub writer_key_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery backup verify -file /var/backups/chancery.backup\n  \
-    chancery backup verify -file chancery.age -recoveryKeyFile recovery-key")]
+    chancery backup verify -file chancery.age -recoveryKeyFile recovery-key\n  \
+  chancery backup verify -file s3://BUCKET/chancery -recoveryKeyFile recovery-key")]
 pub struct BackupVerify {
     #[command(flatten)]
     pub backup: BackupFile,

@@ -23,17 +23,18 @@ pub(crate) enum Verb {
     /// Writes the state of the running cluster to a file
     ///
     /// The file has all writes that were acknowledged before the call, up to one log position. It
-    /// says who may do what and can contain usable join tokens, so protect it like a secret. It has no
+    /// says who may do what, and is not encrypted, so protect it like a secret. It has no
     /// private keys.
     Save(save::Save),
     /// Writes an encrypted file from which `init -restore` brings the cluster back
     ///
-    /// Run it on a server. The file has the state, the settings, the files that they name, and this
+    /// Run it on a server. The file has the state, the admin log, the settings, the files that they name, and this
     /// server's CA keys if they are in files. Only the recovery key opens it.
     Full(BackupFull),
     /// Creates or replaces the recovery key, which opens full backups
     ///
-    /// Run it on one server. All servers then encrypt for this key; none of them keeps it.
+    /// Run it on one server. All servers then encrypt for this key; none of them keeps it. With -writerKeyFile, it
+    /// needs no cluster.
     #[command(name = "recovery-key")]
     RecoveryKey(BackupRecoveryKey),
     /// Copies a backup, and verifies the copy before it gets its name
@@ -50,7 +51,8 @@ pub(crate) enum Verb {
     Verify(BackupVerify),
     /// Creates a server from a backup, in an empty data directory
     ///
-    /// The server starts a new cluster with the state of the backup. Servers of the former cluster
+    /// The server starts a new cluster with the state of the backup, less the access that audit logs show as withdrawn
+    /// since. Servers of the former cluster
     /// cannot join it with their data. The other servers of the configuration's peer list join with
     /// empty data directories.
     Restore(BackupRestore),
@@ -59,7 +61,7 @@ pub(crate) enum Verb {
 impl Verb {
     pub(crate) fn run(self, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<(), CliError> {
         let verb = match self {
-            Verb::Save(verb) => verb.receive(host)?.map(LocalVerb::BackupKeep),
+            Verb::Save(verb) => return verb.run(host, run_local),
             Verb::Copy(verb) => verb.receive(host)?.map(LocalVerb::BackupKeep),
             Verb::Full(verb) => Some(LocalVerb::BackupFull(verb)),
             Verb::RecoveryKey(verb) => Some(LocalVerb::BackupRecoveryKey(verb)),

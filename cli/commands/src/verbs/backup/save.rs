@@ -6,11 +6,12 @@ use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::session::{Common, Session, request};
 use chancery_admin_client::text::size;
-use chancery_api::chancery::backup::v1::SaveRequest;
 use chancery_api::chancery::backup::v1::backup_client::BackupClient;
+use chancery_api::chancery::backup::v1::{ConfirmRequest, SaveRequest};
 use clap::Args;
 
-use super::destination::{Destination, ReceivedBackup};
+use super::destination::Destination;
+use crate::local_verb::{LocalVerb, RunLocal};
 
 /// Longest wait for the next part of the stream.
 const CHUNK_DEADLINE: Duration = Duration::from_secs(60);
@@ -35,16 +36,27 @@ pub(crate) struct Save {
 }
 
 impl Save {
-    /// Receives a backup from the server. Returns `None` if it went to standard output.
-    pub(super) fn receive(self, host: &mut Host<'_>) -> Result<Option<ReceivedBackup>, CliError> {
-        Session::run_on_one_node(&self.common, host, async |session| {
+    /// The server counts the backup only when the file is verified, or standard output has taken it.
+    pub(super) fn run(self, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<(), CliError> {
+        let received = Session::run_on_one_node(&self.common, host, async |session| {
             let mut writer = self.destination.open(session.host())?;
             save_state(session, self.stale_ok, &mut |bytes, host| {
                 writer.write(bytes, host)
             })
             .await?;
             writer.finish(session.format(), session.host())
-        })
+        })?;
+        if let Some(received) = received {
+            LocalVerb::BackupKeep(received).run(host, run_local)?;
+        }
+        // The backup is complete, whatever the server answers.
+        let _ = Session::run_on_one_node(&self.common, host, async |session| {
+            let mut client = BackupClient::new(session.channel().await?);
+            session
+                .call(client.confirm(request(ConfirmRequest {})))
+                .await
+        });
+        Ok(())
     }
 }
 

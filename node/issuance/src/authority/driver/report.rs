@@ -1,5 +1,6 @@
 //! Reports rotations that fail or stall: in the log, in metrics and as conditions.
 
+use chancery_conditions::catalogue::authorities::ROOT_KEY_LOST;
 use std::time::Duration;
 
 use chancery_cluster::time::ClockError;
@@ -68,6 +69,7 @@ impl Problem {
 pub(super) struct Report {
     failing: Lasting,
     stalled: Lasting,
+    lost_root: Lasting,
     failing_since: Option<Duration>,
     logged_problem: String,
     logged_warning: String,
@@ -78,6 +80,7 @@ impl Report {
         Self {
             failing: Lasting::new(&ROTATION_FAILING, started),
             stalled: Lasting::new(&ROTATION_OVERDUE, started),
+            lost_root: Lasting::new(&ROOT_KEY_LOST, started),
             failing_since: None,
             logged_problem: String::new(),
             logged_warning: String::new(),
@@ -100,6 +103,16 @@ impl Report {
             }
         }
         self.stalled.update(now, stalled);
+        let lost = plan::lost_root(input).map(|root| {
+            (
+                String::new(),
+                format!(
+                    "the key {} of the root {} is missing",
+                    root.key_label, root.id
+                ),
+            )
+        });
+        self.lost_root.update(now, lost);
         let warning = overdue.join("; ");
         if warning != self.logged_warning && !warning.is_empty() {
             tracing::warn!("{warning}");

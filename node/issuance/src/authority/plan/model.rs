@@ -435,6 +435,11 @@ impl Cluster {
                             0
                         },
                         public_key: vec![1],
+                        // A restart loses the keys of one node.
+                        backend: match KeyIntent::is_of_one_node(&intent.slot) {
+                            true => "memory".into(),
+                            false => String::new(),
+                        },
                         issued_at: now - backdated,
                         expires_at: now + LIFE - backdated,
                         ..Authority::default()

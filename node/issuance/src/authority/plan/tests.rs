@@ -222,12 +222,15 @@ fn plan_own_key_kept_after_restart_is_proved() {
 }
 
 #[test]
-fn plan_own_key_lost_begins_new_one() {
+fn plan_own_key_lost_begins_new_one_only_for_keys_in_memory() {
     let mut s = input(false);
     s.leader = false;
     s.lost = ["a".to_owned()].into();
     let mut lost = authority("a", AuthorityStatus::Active, &[1]);
     lost.node_id = 1;
+    s.authorities = vec![lost.clone()];
+    assert_eq!(x509(&s), [], "a person decides");
+    lost.backend = "memory".into();
     s.authorities = vec![lost.clone()];
     let begin = Step::Begin {
         kind: AuthorityKind::X509,

@@ -819,7 +819,7 @@ pub(crate) fn restore(cluster: &mut Cluster, backup: &Backup) {
             jwt_svid: 300,
             ca: DAY,
         },
-        lacks_shared_keys: false,
+        keys: Default::default(),
         keeps_own_disk: true,
     };
     epoch::begin_from_replay(

@@ -261,7 +261,7 @@ impl Site {
                 jwt_svid: 300,
                 ca: CA_TTL,
             },
-            lacks_shared_keys: false,
+            keys: Default::default(),
             keeps_own_disk: true,
             withdrawals: Vec::new(),
         };

@@ -273,7 +273,7 @@ async fn sign(
         id: attestation.id.to_string(),
         ..call.actor.clone()
     };
-    let signing = service.signer.begin(&actor).await?;
+    let signing = service.signer.begin_own(&actor).await?;
     let queue = service.queues.of(AuthorityKind::X509);
     let svid = signing.agent(&attestation.id, csr.public_key(), Some(&params.attestor));
     let svid = queue.run(Class::Attestation, call.deadline, svid).await??;

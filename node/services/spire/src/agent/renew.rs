@@ -72,7 +72,7 @@ pub(super) async fn sign(
     let csr = Csr::parse(csr).map_err(|e| {
         Status::invalid_argument(format!("failed to parse CSR: {}", wire::csr_detail(e)))
     })?;
-    let signing = service.signer.begin(actor).await?;
+    let signing = service.signer.begin_own(actor).await?;
     let queue = service.queues.of(AuthorityKind::X509);
     let svid = signing.agent(
         caller,

@@ -27,7 +27,7 @@ pub(super) async fn sign(
         .downstream()
         .ok_or_else(|| Status::internal("caller is not a downstream workload"))?;
     let csr = parse_verified(&request.csr)?;
-    let signing = service.signer.begin(permit.actor()).await?;
+    let signing = service.signer.begin_own(permit.actor()).await?;
     // The call was authorized by this entry; it may have been deleted since.
     let entry_id = {
         let directory = service.state.local();

@@ -56,9 +56,14 @@ impl SvidService {
             return Err(Status::invalid_argument("missing parameters"));
         }
         allowance.take(items.len()).await?;
-        let signing = self.signer.begin(&actor).await?;
+        let signing = self.signer.begin_own(&actor).await?;
         let ids: Vec<&str> = items.iter().map(Item::entry_id).collect();
         let entries = self.authorized_entries(&agent, seen, &ids).await?;
+        let is_of_workload =
+            |entry: &Arc<Entry>| !entry.downstream || !self.state.local().is_attached_server(entry);
+        if entries.iter().flatten().any(is_of_workload) {
+            signing.ensure_audited()?;
+        }
         let versions: Option<Vec<_>> = seen.map(|_| entries.iter().map(version).collect());
 
         let queue = self.queues.of(AuthorityKind::X509);

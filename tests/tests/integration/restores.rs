@@ -1,0 +1,45 @@
+//! A restore is the backup, less the access that the audit log shows as withdrawn. The steps are in `restores.sh`.
+
+fn run(scenario: &str) -> anyhow::Result<()> {
+    crate::scenario::run("restores.sh", scenario)
+}
+
+#[test]
+fn restore_gives_no_withdrawn_access_back() -> anyhow::Result<()> {
+    run("withdrawals")
+}
+
+#[test]
+fn restore_with_a_root_for_each_node_continues_with_the_prepared_one() -> anyhow::Result<()> {
+    run("per_node")
+}
+
+#[test]
+fn restore_undoes_only_the_named_mistake() -> anyhow::Result<()> {
+    run("mistake")
+}
+
+#[test]
+fn restore_reads_the_log_that_was_set_aside_and_refuses_a_replaced_key() -> anyhow::Result<()> {
+    run("set_aside_and_new_key")
+}
+
+#[test]
+fn restore_beside_the_running_cluster_is_refused_unless_it_is_a_drill() -> anyhow::Result<()> {
+    run("beside_the_cluster")
+}
+
+#[test]
+fn restore_needs_the_key_of_any_trusted_root() -> anyhow::Result<()> {
+    run("lost_keys")
+}
+
+#[test]
+fn rotate_replaces_a_root_whose_key_is_lost() -> anyhow::Result<()> {
+    run("new_root_on_request")
+}
+
+#[test]
+fn server_writes_a_backup_with_its_admin_log_after_a_deletion() -> anyhow::Result<()> {
+    run("own_backups")
+}

@@ -1,0 +1,198 @@
+# shellcheck shell=bash
+# The scenarios of restores.rs.
+# shellcheck source=tests/tests/integration/scenario.sh
+source "$(dirname "$0")/scenario.sh"
+
+fetch() { chancery-agent api fetch x509 -socketPath "$1/public/api.sock"; }
+entry() { at 1 entry create -entryID "$1" -parentID "$S/web" -spiffeID "$S/$1" -selector "unix:uid:$UID" "${@:2}"; }
+save() { mkdir -p "$1" && chancery backup full -config 1/chancery.toml -directory "$1"; }
+restore() { chancery backup restore -config 1/chancery.toml -recoveryKeyFile key "$@"; }
+restore_on() { set_up "$1" init -restore backups/*.age -recoveryKeyFile key "${@:2}"; }
+leave() { stop 1 && chancery cluster rejoin -config 1/chancery.toml -yes; }
+authority() { at 1 localauthority x509 show | awk -v title="$1" '$0 ~ "^" title { found = 1 } found && /Authority ID/ { print $3; exit }'; }
+begin() { first -recoveryKeyFile key && host 1 web ''; }
+# The backup has the next CA as prepared. It signs afterwards, and the host renews under it.
+save_and_change_ca() {
+    at 1 localauthority x509 prepare
+    local old next
+    old=$(authority Active) next=$(authority Prepared)
+    save backups
+    eventually at 1 localauthority x509 activate -authorityID "$next"
+    at 1 localauthority x509 taint -authorityID "$old"
+    eventually at 1 localauthority x509 revoke -authorityID "$old"
+}
+
+withdrawals() {
+    begin
+    host 1 old ''
+    for name in deleted again moved; do entry "$name"; done
+    entry narrowed -admin -dns a.test -dns b.test
+    at 1 role bind administrator -spiffeID "$S/deployer" -all
+    at 1 swarm create research -audience db -audience mail
+    at 1 department create shop -dnsSuffix shop.test
+    at 1 department create gone
+    at 1 bundle show | at 1 bundle set -id spiffe://partner.test
+    save_and_change_ca
+
+    at 1 entry delete -entryID deleted
+    at 1 entry delete -entryID again
+    at 1 entry create -parentID "$S/web" -spiffeID "$S/again" -selector "unix:uid:$UID"
+    at 1 entry update -entryID moved -parentID "$S/web" -spiffeID "$S/moved" -selector unix:uid:4711
+    at 1 entry update -entryID narrowed -parentID "$S/web" -spiffeID "$S/narrowed" -selector "unix:uid:$UID" -dns b.test -dns c.test
+    entry newer
+    stop old
+    at 1 agent evict -spiffeID old
+    at 1 role unbind administrator -spiffeID "$S/deployer" -all
+    at 1 swarm revoke research -task rogue
+    at 1 swarm update research -audience db
+    at 1 department update shop -dnsSuffix till.shop.test
+    at 1 department delete gone
+    at 1 bundle delete -id spiffe://partner.test
+    refuses 'still runs with a quorum' restore -file backups/*.age -dryRun
+    leave
+
+    restore -file backups/*.age -dryRun 2>preview
+    restore -file backups/*.age 2>report
+    diff <(sed 1d preview) report
+    grep -A9 'are lost' report | grep "entry newer for $S/newer"
+    grep -A9 'are lost' report | grep 'entry moved'
+    prints 'restored from that backup already' restore -file backups/*.age
+    start 1
+    run_agent old
+    eventually is_signed_for web
+    eventually lacks '/(deleted|moved|newer)$' fetch web
+    prints '/again$' fetch web
+    prints 'b\.test' at 1 entry show -entryID narrowed
+    lacks 'Admin|[ac]\.test' at 1 entry show -entryID narrowed
+    fails is_signed_for old
+    lacks deployer at 1 role list
+    fails at 1 swarm mint research -task rogue -kind jwt -audience db
+    fails at 1 swarm mint research -task other -kind jwt -audience mail
+    at 1 swarm mint research -task other -kind jwt -audience db
+    prints 'till\.shop\.test' at 1 department show shop
+    lacks gone at 1 department list
+    lacks partner at 1 bundle list
+}
+
+mistake() {
+    begin
+    for name in meant mistaken; do entry "$name"; done
+    save_and_change_ca
+    at 1 entry delete -entryID meant
+    local from
+    from=$(date -u +%FT%T.%NZ)
+    at 1 entry delete -entryID mistaken
+    leave
+    refuses 'no later change matches' restore -file backups/*.age -undoFrom "$from" -undoActor somebody
+    refuses 'begins earlier' restore -file backups/*.age -undoFrom 2020-01-01
+    prints 'uid:[0-9]+ deleted entry mistaken' restore -file backups/*.age -undoFrom "$from"
+    start 1
+    eventually prints '/mistaken$' fetch web
+    lacks '/meant$' fetch web
+}
+
+set_aside_and_new_key() {
+    begin
+    save_and_change_ca
+    at 1 lock -host web -reason stolen
+    chancery backup recovery-key -replace -config 1/chancery.toml -file current
+    stop 1
+    chancery set-aside -dir 1 -yes
+    touch backups/chancery-99990101T000000Z-a.backup
+    refuses 'was replaced later' restore_on 1
+    grep 'A newer backup lies beside it: chancery-9999' out
+    refuses 'was replaced too' restore_on 1 -newRecoveryKeyFile key
+    prints 'locked spiffe' restore_on 1 -newRecoveryKeyFile current
+    start 1
+    prints stolen at 1 lock list
+    save later
+    fails chancery backup verify -file later/*.age -recoveryKeyFile key
+    chancery backup verify -file later/*.age -recoveryKeyFile current
+}
+
+beside_the_cluster() {
+    begin
+    two_more
+    save_and_change_ca
+    at 1 bundle show >bundle.pem
+    stop 3
+    eventually entry later
+    refuses 'still runs with a quorum' chancery cluster recover -config 3/chancery.toml -yes
+    refuses 'still runs with a quorum' restore_on 4
+    local running
+    running=$(grep -oP -- '-stolenCluster \K[0-9a-f-]+' out)
+    restore_on 4 -stolenCluster "$running" -dryRun
+
+    restore_on 4 -drill
+    start 4
+    prints "$S/web" at 4 entry show
+    mkdir svid
+    at 4 x509 mint -spiffeID "$S/drill" -write svid
+    fails openssl verify -CAfile bundle.pem -untrusted svid/svid.pem svid/svid.pem
+    roots 4 1
+    prints 'no recovery key' at 4 status
+
+    stop 2
+    stop 1
+    chancery cluster recover -config 3/chancery.toml -yes
+}
+
+lost_keys() {
+    begin
+    cp -a 1/chancery.keys older
+    at 1 rotate -kind x509
+    at 1 backup save -file state.backup
+    at 1 bundle show >bundle.pem
+    stop 1
+    rm 1/chancery.keys/*.key
+    launch 1
+    eventually refuses root_key_lost at 1 status -check
+    cmp bundle.pem <(at 1 bundle show)
+    leave
+    refuses 'acceptNewRoots' restore -file state.backup
+
+    # The key of the former root is enough, because hosts still trust it.
+    rm -f 1/chancery.keys/*.key
+    cp older/*.key 1/chancery.keys
+    restore -file state.backup
+    start 1
+    mkdir svid
+    at 1 x509 mint -spiffeID "$S/after" -write svid
+    openssl verify -CAfile bundle.pem -untrusted svid/svid.pem svid/svid.pem
+    at 1 agent allow-returns
+    eventually is_signed_for web
+}
+
+new_root_on_request() {
+    first
+    stop 1
+    rm 1/chancery.keys/*.key
+    launch 1
+    eventually refuses root_key_lost at 1 status -check
+    at 1 rotate -kind x509
+    verifies 1 after
+}
+
+own_backups() {
+    echo "backup.directory = '$PWD/backups'" >>extra
+    begin
+    entry doomed
+    eventually prints 'Last backup.*complete' at 1 status
+    at 1 entry delete -entryID doomed
+    eventually prints 'lacks the latest' at 1 status
+    eventually compgen -G 'backups/*-extra-*.age'
+    chancery backup verify -file backups/*-extra-*.age -recoveryKeyFile key
+    stop 1
+    rm -r 1
+    set_up 1 init -restore backups/*-extra-*.age -recoveryKeyFile key
+    grep -rq '"name":"doomed"' 1/chancery.data/restored-audit
+    start 1
+    lacks doomed at 1 entry show
+}
+
+per_node() {
+    echo 'issuance.authority_scope = "per-node"' >>extra
+    withdrawals
+}
+
+"$1"
