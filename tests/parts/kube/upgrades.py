@@ -110,10 +110,10 @@ def reused_values() -> None:
 def live_checks() -> None:
     """The chart refuses to detach a department from its parent, and to stop its last ready server."""
     servers = Release("checked")
-    servers.helm(without_pods("checked") | DEPARTMENT, "--create-namespace --skip-crds")
+    servers.helm(without_pods("checked") | DEPARTMENT | {"dev": True}, "--create-namespace --skip-crds")
     detached = {"department": {"existingSecret": "", "prefix": ""}}
-    for change in (detached, {"trustDomain": "exmaple.org"}):
-        assert "--cascade=orphan" in failure(lambda values=change: servers.helm(values, "--no-hooks"))
+    assert "--cascade=orphan" in failure(lambda: servers.helm(detached, "--no-hooks"))
+    assert "cannot be changed" in failure(lambda: servers.helm({"trustDomain": "exmaple.org"}, "--no-hooks"))
     rendered = run("helm", *f"template chancery {CHART} -n checked -s templates/server.yaml -f -".split(), stdin=json.dumps(without_pods("checked")))
     assert "forbidden" in failure(lambda: run("kubectl", "apply", "--dry-run=server", "-f", "-", stdin=rendered))
 

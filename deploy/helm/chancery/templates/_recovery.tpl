@@ -14,8 +14,10 @@ recovery:
   {{- end }}
   {{- if not (hasSuffix ".backup" .) }}
   {{- $_ := required "a full backup needs recovery.existingSecret, a Secret with the key `recovery-key`" $values.existingSecret }}
-  recovery_key_file: /run/secrets/chancery/recovery-key
   {{- end }}
+  {{- end }}
+  {{- if $values.existingSecret }}
+  recovery_key_file: /run/secrets/chancery/recovery-key
   {{- end }}
   accept_new_roots: {{ $values.acceptNewRoots | default false }}
   short_store: {{ $values.shortStore | default false }}

@@ -159,7 +159,7 @@ spec:
               {{- with .Values.backup.existingSecret }}
               - secret: {name: {{ quote . }}, items: [{key: backup-key, path: backup-key}]}
               {{- end }}
-              {{- with and .Values.recovery.backup .Values.recovery.existingSecret }}
+              {{- with and .Values.recovery.clusterID .Values.recovery.existingSecret }}
               - secret: {name: {{ quote . }}, items: [{key: recovery-key, path: recovery-key}]}
               {{- end }}
         - {name: chancery-tmp, emptyDir: {}}

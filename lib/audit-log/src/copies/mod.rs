@@ -1,6 +1,6 @@
 //! The copies that a server keeps of other servers' logs, so that events outlive the server that wrote them.
 //!
-//! They are in the folder [`FOLDER`] of the audit directory, in the layout of an [archive](crate::archive), so each
+//! They are in the folder [`FOLDER`] of the audit directory, in the layout of an [archive], so each
 //! one is an ordinary audit directory. Unlike an archive they have a retention, which the holder applies by itself:
 //! the server that wrote a log cannot delete from its copy.
 
