@@ -1,6 +1,7 @@
 """Follows docs/guides/kubernetes/department.md, with a parent that is another release behind a node port."""
 
 import json
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -130,19 +131,32 @@ def restore_parent(parent: Release, socket: Path) -> None:
     SHOP.check_handshakes()
 
 
-def department() -> None:
+@contextmanager
+def clusters() -> Iterator[tuple[Release, Path]]:
+    """The parent and its host's socket, while a pod of the department keeps connecting to that host."""
     with release("parent") as parent:
         install_parent(parent)
         install()
         invitation = parent.shell(examples(MAIN_GUIDE, "sh", "## Clients outside")[0])
         with outside_host(SHOP, invitation) as socket, mutual_tls(SHOP, socket, documented(SHOP.page), "/shop"):
-            replace_members(parent)
-            SHOP.upgrade()
-            restart_without_parent(parent)
-            # The department needs new CAs from its real parent, which must not wait for the removed members.
-            SHOP.replace_root()
-            assert "server_name_unresolved" not in SHOP.remote("host list")
-            until("parent without a waiting member", lambda: "department_member_waiting" not in parent.chancery("status"))
-            restore_parent(parent, socket)
+            yield parent, socket
         run("helm", "uninstall", "chancery", "-n", SHOP.name, "--wait")
-        kubectl(f"delete namespace {SHOP.name} --wait=false")
+        kubectl(f"delete namespace {SHOP.name}")
+    kubectl(f"wait --for delete --timeout 3m namespace/parent namespace/{SHOP.name}-apps")
+    shutil.rmtree(DIR / f"host-{SHOP.name}")
+
+
+def parent_volumes_lost() -> None:
+    with clusters() as (parent, socket):
+        restore_parent(parent, socket)
+
+
+def department() -> None:
+    with clusters() as (parent, _):
+        replace_members(parent)
+        SHOP.upgrade()
+        restart_without_parent(parent)
+        # The department needs new CAs from its real parent, which must not wait for the removed members.
+        SHOP.replace_root()
+        assert "server_name_unresolved" not in SHOP.remote("host list")
+        until("parent without a waiting member", lambda: "department_member_waiting" not in parent.chancery("status"))

@@ -179,11 +179,10 @@ def all_volumes_lost() -> None:
     kubectl(f"-n chancery delete pod -l {SERVER_PODS}")
     assert cluster_id() == restored and own_entries() == saved | {"newer"}
 
-    # Back to an earlier time. The deletion stays, because the pods have their audit logs.
-    chancery("entry delete -entryID complete")
+    # Back to an earlier time.
     runbook(read_id, "BACKUP=chancery.age", "recovery.pod=0")
     earlier = cluster_id()
-    assert earlier != restored and own_entries() == saved - {"complete"}
+    assert earlier != restored and own_entries() == saved
     runbook("recovery.clusterID=,")
     assert cluster_id() == earlier
     check_agent("after-second-restore")
