@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chancery_api::chancery::audit::v1 as api;
@@ -42,6 +43,8 @@ pub struct Reader {
     pub(crate) state: StateHandle,
     pub(crate) channels: PeerChannels,
     pub(crate) progress: Progress,
+    /// This node has failed to write a copy of another one's log.
+    pub(crate) cannot_keep_copies: Arc<AtomicBool>,
     scans: Arc<Semaphore>,
 }
 
@@ -53,6 +56,7 @@ impl Reader {
             state,
             channels,
             progress: Progress::default(),
+            cannot_keep_copies: Arc::default(),
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
         }
     }
@@ -151,6 +155,10 @@ impl Reader {
             None => archive::piece(directory, log, wanted),
         };
         let piece = self.scan(&format!("the {log} log"), read).await?;
+        let end = api::Piece {
+            cannot_keep_copies: self.cannot_keep_copies.load(Ordering::Relaxed),
+            ..api::Piece::default()
+        };
         Ok(piece
             .map(|piece| api::Piece {
                 at: Some(api::Position {
@@ -164,8 +172,9 @@ impl Reader {
                 }),
                 size: piece.size,
                 is_newest: piece.is_newest,
+                cannot_keep_copies: end.cannot_keep_copies,
             })
-            .unwrap_or_default())
+            .unwrap_or(end))
     }
 
     /// Reads the audit directory on a thread.

@@ -12,6 +12,7 @@ use chancery_commands::RestoreFlags;
 use chancery_raft_store::apply::Withdrawal;
 use chancery_raft_store::command::AuthorityName;
 use chancery_raft_store::epoch::KeptKeys;
+use chancery_raft_store::model::AuthorityKind;
 use chancery_server_config::{Config, Recovery};
 use chancery_telemetry::rfc3339;
 use chancery_transport::{PeerKey, PeerTls};
@@ -149,7 +150,14 @@ impl Candidate<'_> {
         let continuation = Continuation::find(config, facts, now, self.files, self.in_token);
         let keys = match &continuation {
             Some(found) => found.kept_keys(config, facts, now),
-            None if facts.authorities.is_empty() => KeptKeys::Current,
+            // For example, the first request still waits for an offline CA.
+            None if !facts
+                .authorities
+                .iter()
+                .any(|a| a.kind() == AuthorityKind::X509) =>
+            {
+                KeptKeys::Current
+            }
             None if options.accept_new_roots => KeptKeys::None,
             None if options.purpose == Purpose::Rehearsal => bail!(roots::missing(facts, now)),
             None => {

@@ -63,7 +63,7 @@ pub(super) async fn fetch(
         .into_iter()
         .max_by_key(|id| first_ms(&others, id))
         .filter(|id| first_ms(&others, id) > first_ms(&objects, &key.id()));
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(later_cluster(address, objects.iter().chain(&others)).await);
     if let Some(newer) = newest_key {
         let has_key = wanted
             .newer_key
@@ -232,6 +232,25 @@ fn check_one_cluster(address: &Address, objects: &[Object]) -> anyhow::Result<()
         String::from_iter(lines)
     );
     Ok(())
+}
+
+/// Warns if the operator has chosen the folder of a cluster that another one has followed.
+async fn later_cluster(address: &Address, own: impl Iterator<Item = &Object>) -> Option<String> {
+    let last = own.max_by_key(|one| one.stored_ms)?;
+    let all_clusters = last.address.parent().parent();
+    if all_clusters == *address {
+        return None;
+    }
+    // The credentials may allow only the chosen folder.
+    let all = Store::new(&all_clusters).ok()?.list().await.ok()?;
+    let newest = all.iter().max_by_key(|one| one.stored_ms)?;
+    (newest.name.cluster_id != last.name.cluster_id).then(|| {
+        format!(
+            "The store has newer data, from another cluster: {} (last object at {}). Its locks and deletions are not applied.",
+            newest.address.parent(),
+            rfc3339(newest.stored_ms / 1_000)
+        )
+    })
 }
 
 impl Search<'_> {

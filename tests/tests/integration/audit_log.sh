@@ -123,6 +123,9 @@ one_full_disk() {
     on_small_disks
     leave_free 3 20
     eventually reports 1 audit_disk_low
+    # Server 3 has no room for its copy of the log of server 2, so server 1 keeps it.
+    verifies 2 payroll
+    eventually has_copy 1 svid/svid.pem
     use_up_reserve 3
     eventually reports 1 audit_failing
     for n in $(seq 12); do fetch_token; fetch_certificate "$n"; done

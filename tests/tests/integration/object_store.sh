@@ -15,6 +15,7 @@ verify() { reading chancery backup verify -file "${1:-$STORE}" -recoveryKeyFile 
 shell() { echo "$1" | "$WEED" shell -master "127.0.0.1:$MASTER"; }
 is_after() { [ "$(date +%s)" -gt "$1" ]; }
 objects() { shell 'fs.tree /buckets/backups'; }
+cluster_id() { at 1 cluster status -output json | grep -oP '"cluster_id": ?"\K[^"]+' | sed -n 1p; }
 run_store() {
     mkdir -p store
     cat >identities <<'JSON'
@@ -34,7 +35,8 @@ all_servers_lost() {
     host 1 web ''
     host 1 stolen ''
     at 1 entry create -entryID doomed -parentID "$S/web" -spiffeID "$S/doomed" -selector "unix:uid:$UID"
-    local next
+    local next former
+    former=$(cluster_id)
     next=$(at 1 localauthority x509 prepare | awk '/Authority ID/ && !seen++ { print $3 }')
     eventually prints 'the object store has none' at 1 status
     run_store
@@ -56,7 +58,8 @@ all_servers_lost() {
     lacks doomed at 1 entry show
     fails is_signed_for stolen
     eventually refuses 'several clusters' verify
-    eventually verify "$STORE/$(at 1 cluster status -output json | grep -oP '"cluster_id": ?"\K[^"]+' | head -n 1)"
+    eventually lacks 'another cluster' verify "$STORE/$(cluster_id)"
+    prints "newer data, from another cluster: $STORE/$(cluster_id)" verify "$STORE/$former"
 }
 
 stolen_server() {

@@ -1,7 +1,9 @@
 //! The thread that keeps this node's copies of other nodes' logs.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -53,7 +55,9 @@ pub async fn keep_copies(reader: Reader) {
         members: Members {
             reader: Arc::downgrade(&reader),
             runtime: Handle::current(),
+            cannot_keep_copies: Cell::new(false),
         },
+        cannot_keep_copies: reader.cannot_keep_copies.clone(),
         audit,
         ring: Ring::default(),
         followed: Vec::new(),
@@ -72,6 +76,8 @@ struct Copier {
     audit: Audit,
     members: Members,
     logs: [LogCopies; 3],
+    /// For the member that copies this node.
+    cannot_keep_copies: Arc<AtomicBool>,
     ring: Ring,
     /// The members that the last pass has tried to copy.
     followed: Vec<Writer>,
@@ -96,6 +102,8 @@ struct LogCopies {
 struct Members {
     reader: Weak<Reader>,
     runtime: Handle,
+    /// What the last piece said about its sender.
+    cannot_keep_copies: Cell<bool>,
 }
 
 /// A member has not answered. It reports the reason itself, or the cluster reports it as down.
@@ -125,7 +133,10 @@ impl Copier {
             followed.push(member.clone());
             if self.copy_member(&member).is_ok() {
                 self.silent.remove(&member.node);
-                break;
+                match self.members.cannot_keep_copies.take() {
+                    true => continue,
+                    false => break,
+                }
             }
             let since = self.silent.entry(member.node);
             if since.or_insert_with(Stopwatch::start).elapsed() < TAKE_OVER_AFTER {
@@ -135,6 +146,8 @@ impl Copier {
         self.silent
             .retain(|node, _| followed.iter().any(|member| member.node == *node));
         self.followed = followed;
+        let has_failed = self.logs.iter().any(|log| log.failed.is_some());
+        self.cannot_keep_copies.store(has_failed, Ordering::Relaxed);
         for number in 0..LOGS.len() {
             if let Err(error) = self.retain(number) {
                 let log = self.logs[number].name;
@@ -304,6 +317,7 @@ impl Members {
         let answer = self
             .call(|reader| async move { reader.piece(request).await })
             .map_err(|Silent| SILENT)?;
+        self.cannot_keep_copies.set(answer.cannot_keep_copies);
         let Some(at) = answer.at else {
             return Ok(None);
         };
