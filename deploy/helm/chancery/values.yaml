@@ -168,6 +168,7 @@ registrar:
   ignoreNamespaces: ["^kube-system$", "^kube-public$"]
 
 # Custom resources, each as NAME: SPEC. They are named RELEASE-NAME and get the registrar's class.
+# A ClusterSPIFFEID needs a selector, or `allPods: true`; docs/reference/helm-chart.md has the rules.
 identities:
   clusterSPIFFEIDs: {}
   clusterStaticEntries: {}

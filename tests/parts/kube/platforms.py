@@ -31,7 +31,7 @@ VALUES: Json = {
         "authorizedDelegates": ["spiffe://example.org/cilium-agent"],
     },
     "csiDriver": CSI_DRIVER | {"enabled": True},
-    "identities": {"clusterSPIFFEIDs": {"default": {"spiffeIDTemplate": ID.replace("tenant", "{{ .PodMeta.Namespace }}")}}},
+    "identities": {"clusterSPIFFEIDs": {"default": {"allPods": True, "spiffeIDTemplate": ID.replace("tenant", "{{ .PodMeta.Namespace }}")}}},
 }
 
 

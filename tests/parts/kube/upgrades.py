@@ -142,7 +142,7 @@ def applied_by_kubectl() -> None:
     script = script.replace("release_namespace=chancery", "release_namespace=applied")
     for level in ("warn", "debug"):
         agent = AGENTS_ONLY["agent"] | NO_NODE | {"config": {"log_level": level}}
-        rules = {"clusterSPIFFEIDs": {"removed": {"spiffeIDTemplate": "spiffe://example.org/a"}} if level == "warn" else {}}
+        rules = {"clusterSPIFFEIDs": {"removed": {"allPods": True, "spiffeIDTemplate": "spiffe://example.org/a"}} if level == "warn" else {}}
         values = {"agent": agent, "identities": rules, "extraObjects": EXTRA_OBJECTS if level == "warn" else []}
         (DIR / "applied.json").write_text(json.dumps(without_pods("applied") | AGENTS_ONLY | values))
         Release("applied").shell(script)

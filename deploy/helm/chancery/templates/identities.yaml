@@ -1,17 +1,52 @@
 {{- $kinds := dict "clusterSPIFFEIDs" "ClusterSPIFFEID" "clusterStaticEntries" "ClusterStaticEntry" "clusterFederatedTrustDomains" "ClusterFederatedTrustDomain" }}
+{{- $api := "spire.spiffe.io/v1alpha1" }}
 {{- range $key, $kind := $kinds }}
 {{- $version := first (printf "crds/%s.yaml" (lower $key) | $.Files.Get | fromYaml).spec.versions }}
+{{- /* The release's resources of this kind in the cluster, by their keys. Empty for `helm template`. */}}
+{{- $live := dict }}
+{{- if and $.Release.IsUpgrade ($.Capabilities.APIVersions.Has (print $api "/" $kind)) }}
+{{- range (lookup $api $kind "" "").items }}
+{{- if include "chancery.isOwnIdentity" (list $ .metadata) }}
+{{- $_ := set $live (trimPrefix (print (include "chancery.fullname" $) "-") .metadata.name) . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- range $name, $spec := get $.Values.identities $key }}
 {{- if $spec }}
 {{- if not (regexMatch `^[a-z0-9.-]*[a-z0-9]$` $name) }}
 {{- fail (printf "identities.%s.%s: use lower-case letters, digits, - and . for the name" $key $name) }}
 {{- end }}
-{{- include "chancery.checkSpec" (list $version.schema.openAPIV3Schema.properties.spec $spec (printf "identities.%s.%s" $key $name)) }}
+{{- $path := printf "identities.%s.%s" $key $name }}
+{{- $fields := $spec }}
+{{- $hasSelectors := and (eq $kind "ClusterSPIFFEID") (kindIs "map" $spec) }}
+{{- if $hasSelectors }}{{ $fields = omit $spec "allPods" "allNamespaces" }}{{ end }}
+{{- include "chancery.checkSpec" (list $version.schema.openAPIV3Schema.properties.spec $fields $path) }}
+{{- if $hasSelectors }}{{ include "chancery.checkSelectors" (list $spec (dig $name "spec" dict $live) $path) }}{{ end }}
+{{- $_ := unset $live $name }}
 ---
-apiVersion: spire.spiffe.io/v1alpha1
+apiVersion: {{ $api }}
 kind: {{ $kind }}
 {{ include "chancery.metadataWith" (list (list $ $name "identity") (dict "namespace" "")) }}
-spec: {{ include "chancery.withClass" (list $ $spec) }}
+spec: {{ include "chancery.withClass" (list $ $fields) }}
+{{- end }}
+{{- end }}
+
+{{- /*
+The values no longer have the remaining resources. Helm deletes only those of its last successful upgrade, and would forget those that a
+failed one has created. So each is rendered twice with a class that no registrar has. The first copy ends its effect even if this upgrade
+fails too or runs no hooks, and lets Helm track it again. The second is a hook, which deletes it.
+*/}}
+{{- $hook := dict "helm.sh/hook" "post-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- range $name, $resource := $live }}
+{{- if ne (get $resource.metadata.annotations "helm.sh/resource-policy") "keep" }}
+{{- range list dict $hook }}
+---
+apiVersion: {{ $api }}
+kind: {{ $kind }}
+{{ include "chancery.metadataWith" (list (list $ $name "identity") (dict "namespace" "" "annotations" .)) }}
+spec: {{ set $resource.spec "className" "removed-from-values" | toJson }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

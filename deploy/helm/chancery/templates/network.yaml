@@ -35,6 +35,9 @@ spec:
             matchLabels: {{- include "chancery.selector" $agent | nindent 14 }}
         - podSelector:
             matchLabels: {{- include "chancery.selector" (list . "test") | nindent 14 }}
+        {{- /* A server counts another one as stopped only if both of its ports refuse connections. */}}
+        - podSelector:
+            matchLabels: {{- include "chancery.selector" $server | nindent 14 }}
     - ports: [{port: 8082}]
       from:
         - podSelector:
