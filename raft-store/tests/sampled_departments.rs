@@ -62,6 +62,7 @@ fn sign_in() -> SignIn {
         inviter: String::new(),
         running_end_ms: 0,
         inviter_principal: None,
+        provider_rules: Vec::new(),
     }
 }
 

@@ -146,6 +146,20 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             }),
         ),
         (
+            "record-sign-in-with-provider-rules",
+            message(SignIn {
+                provider_rules: vec![1; 32],
+                ..Default::default()
+            }),
+        ),
+        (
+            "record-actor-with-admin-entry",
+            message(chancery_raft_store::Actor {
+                admin_entry_path: "/a".into(),
+                ..Default::default()
+            }),
+        ),
+        (
             "record-guest",
             message(SignIn {
                 inviter_principal: Some(Box::new(principal)),

@@ -216,6 +216,7 @@ pub(crate) fn checkpoint() -> AuditCheckpoint {
 fn actor() -> Actor {
     Actor {
         is_restricted: Default::default(),
+        admin_entry_path: String::new(),
         principal: None,
         id: "uid:0".into(),
         method: "/a.B/C".into(),

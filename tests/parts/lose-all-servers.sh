@@ -15,7 +15,7 @@ do_lose_all() {
     eventually "$first" "chancery rotate -compromised $(printf ' -confirmServer %s' {1..99}) -force -wait 30s"
     on "$first" chancery bundle show >"$dir/before.pem"
     # The status lags by a second or two, so it may still call a backup from before the revocation complete. The lock causes a later one.
-    type_on "$first" "touch rotated; chancery lock -spiffeID $S/stolen-$number -reason test -for 1h"
+    type_on "$first" "touch rotated; chancery lock -unknown -spiffeID $S/stolen-$number -reason test -for 1h"
     eventually "$first" 'find /var/backups/chancery -name "*.age" -newer rotated | grep .'
     source=$(copy_newest_backup "${members[@]}")
 

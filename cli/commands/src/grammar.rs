@@ -19,7 +19,7 @@ const OTHER_LISTS: [&str; 5] = [
     "hsm keys",
 ];
 
-/// Commands that only print a preview unless they get one of these arguments, which `-dryRun` excludes.
+/// Commands that only print a preview, and then fail, unless they get one of these arguments, which `-dryRun` excludes.
 const PREVIEWS: [(&str, &[&str]); 8] = [
     ("cluster clock set", &["yes"]),
     ("cluster recover", &["yes"]),
@@ -100,6 +100,15 @@ pub(crate) fn run(
         "migrate config" => matches.get_one("out"),
         _ => None,
     };
+    let verb = |host: &mut Host<'_>| {
+        verb(host)?;
+        match is_unasked_preview(&path, matches) {
+            true => Err(CliError::Flags(
+                "nothing was changed; add -yes to do it, or -dryRun if you only want this preview",
+            )),
+            false => Ok(()),
+        }
+    };
     match matches.try_get_one(TEXT_OUTPUT) {
         // A buffer would hide a failed write until the servers use the new recovery key.
         _ if written.is_some_and(chancery_cli::is_stdout) => verb(host),
@@ -107,6 +116,20 @@ pub(crate) fn run(
         Ok(Some(Format::Json)) if noun != "schema" => print_lines_as_json(host, verb),
         _ => verb(host),
     }
+}
+
+/// A script that has forgotten `-yes` must not see success.
+fn is_unasked_preview(path: &str, matches: &ArgMatches) -> bool {
+    let Some((_, changing)) = PREVIEWS.iter().find(|(known, _)| *known == path) else {
+        return false;
+    };
+    let is_given = |id: &&str| match matches.try_get_one::<bool>(id) {
+        Ok(flag) => flag == Some(&true),
+        // It takes a text.
+        Err(_) => matches.contains_id(id),
+    };
+    let is_list = path == "hsm keys" && !matches.get_flag("sweep");
+    !is_list && !changing.iter().chain(&["dry_run"]).any(is_given)
 }
 
 fn complete(command: Command, parent: &str) -> Command {

@@ -150,7 +150,7 @@ pub struct ClusterRejoin {
 /// `cluster recover`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
-    chancery cluster recover -config /etc/chancery/chancery.toml\n  \
+    chancery cluster recover -config /etc/chancery/chancery.toml -dryRun\n  \
     chancery cluster recover -config /etc/chancery/chancery.toml -yes")]
 pub struct ClusterRecover {
     /// Configuration file of the server

@@ -4,6 +4,7 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | `settings` | `[sign_in]` in the server's configuration |
+//! | `rules` | whether a provider still has the settings that admitted a sign-in |
 //! | `verifier` | [`Verifier`]: finds the provider and its key, and verifies a token |
 //! | `users` | [`UserTokens`]: verifies a user's access token |
 //! | `issuer_keys` | [`IssuerKeys`]: verifies the signature of a platform's token |
@@ -22,6 +23,7 @@ mod issuer_keys;
 mod key_cache;
 mod key_set;
 pub mod outsiders;
+mod rules;
 mod settings;
 mod subject;
 #[cfg(test)]

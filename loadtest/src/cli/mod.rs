@@ -216,7 +216,7 @@ async fn measure(args: &RunArgs) -> Result<ExitCode, Failure> {
     })
 }
 
-/// Warns if the cluster has other users, and asks at a terminal.
+/// A cluster with other users needs consent: by the flag, or at a terminal.
 async fn confirm_rotation(target: &Target, yes: bool) -> Result<(), Failure> {
     let users = match marks::find(target).await {
         Ok((_, 0)) => return Ok(()),
@@ -229,8 +229,14 @@ async fn confirm_rotation(target: &Target, yes: bool) -> Result<(), Failure> {
         "warning: {domain} {users}. This scenario replaces and taints its X.509 authorities, \
          so every real agent and workload must replace its SVIDs. That cannot be undone."
     )?;
-    if yes || !io::stdin().is_terminal() {
+    if yes {
         return Ok(());
+    }
+    if !io::stdin().is_terminal() {
+        return Err(Failure::new(
+            FAILURE,
+            "nothing was changed; add --yes to replace the authorities",
+        ));
     }
     write!(io::stderr(), "Type yes to continue: ")?;
     match io::stdin().lines().next().transpose()? {

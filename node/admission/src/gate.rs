@@ -18,7 +18,7 @@ use chancery_identity::locks::Refused;
 use chancery_identity::x509_svid::{Purpose, verify_chain};
 use chancery_inspect::Contacts;
 use chancery_issuance::issue::BACKDATE_SECONDS;
-use chancery_raft_store::model::{Agent, AuthorityKind, Department, Right};
+use chancery_raft_store::model::{Agent, AuthorityKind, Department, Right, SignIn};
 use chancery_raft_store::standing::{self, Accepted, AgentStopped, Credential, IdRights};
 use chancery_raft_store::{ChangeKind, Directory};
 use chancery_transport::{Caller, KeyCaller};
@@ -28,7 +28,7 @@ use tonic::{Request, Status};
 use super::activator::Activator;
 use crate::authz::{
     Admitted, AgentStanding, CallDeadline, CallerFacts, Denial, EntryFlags, Gate, Member, Permit,
-    UntilLocked, authorize,
+    Role, UntilLocked, authorize,
 };
 use crate::clones::ReplacedAgents;
 use crate::ratelimit::RateLimits;
@@ -45,19 +45,22 @@ pub struct LocalGate {
     activator: Activator,
     contacts: Contacts,
     replaced: ReplacedAgents,
+    has_provider: Box<dyn Fn(&SignIn) -> bool + Send + Sync>,
 }
 
 impl LocalGate {
-    /// `admin_ids` are administrators in addition to those with an admin entry. Starts background
-    /// work on the current runtime.
+    /// `admin_ids` are administrators in addition to those with an admin entry. `has_provider` says whether this
+    /// node's settings still admit a sign-in. Starts background work on the current runtime.
     pub fn new(
         state: StateHandle,
         trust_domain: TrustDomain,
         admin_ids: impl IntoIterator<Item = SpiffeId>,
         limits: RateLimits,
         contacts: Contacts,
+        has_provider: impl Fn(&SignIn) -> bool + Send + Sync + 'static,
     ) -> Self {
         Self {
+            has_provider: Box::new(has_provider),
             activator: Activator::start(state.clone()),
             state,
             trust_domain,
@@ -96,7 +99,16 @@ impl LocalGate {
             trust_domain: &self.trust_domain,
             admin_ids: &self.admin_ids.load(),
         };
-        authorize(method, caller, now, &facts)
+        let admitted = authorize(method, caller, now, &facts)?;
+        // The record of the sign-in ends only a moment later.
+        if admitted.permit.role() == Role::Member
+            && let Caller::Key(caller) = caller
+            && standing::sign_in(&directory, caller.key_sha256(), now)
+                .is_some_and(|one| !(self.has_provider)(one))
+        {
+            return Err(Denial::signed_out(method));
+        }
+        Ok(admitted)
     }
 
     /// The caller's role bindings, and whether it is an administrator without them.

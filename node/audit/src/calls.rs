@@ -69,6 +69,7 @@ pub fn actor(caller: &Caller, method: &str) -> Actor {
         address,
         principal: None,
         is_restricted: false,
+        admin_entry_path: String::new(),
     }
 }
 

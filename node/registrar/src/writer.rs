@@ -9,8 +9,8 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::Scoped;
 use chancery_conditions::catalogue::departments::REGISTRAR_EXCEEDS_LIMITS;
 use chancery_raft_store::command::{
-    Actor, AgentPath, Breach, Command, CreateEntries, DeleteEntries, EntryFields, EntryUpdate,
-    FederatedBundles, Outcome, Rule, UpdateEntries,
+    Actor, AgentPath, Breach, Command, CreateEntries, DeleteEntries, DeleteFederatedBundles,
+    DeleteMode, EntryFields, EntryUpdate, FederatedBundles, Outcome, Rule, UpdateEntries,
 };
 use chancery_raft_store::model::Entry;
 use chancery_raft_store::{ChangeKind, Refusal};
@@ -32,6 +32,8 @@ pub(crate) struct Writer {
     federation: Federation,
     /// Owned entries that are no longer declared.
     obsolete: BTreeSet<String>,
+    /// Trust domains whose resources are deleted, and whose bundles may still exist.
+    former_partners: BTreeSet<String>,
     /// Declared entries that are not in the registry as declared, with the reason.
     pub(crate) failures: BTreeMap<String, String>,
     /// Declared entries that break the limits of their departments, and the condition about them.
@@ -52,6 +54,7 @@ impl Writer {
             state,
             federation,
             obsolete: BTreeSet::new(),
+            former_partners: BTreeSet::new(),
             failures: BTreeMap::new(),
             breaches: BTreeMap::new(),
             exceeds_limits: None,
@@ -318,7 +321,7 @@ Refusal::Breach => result.breach.iter().map(Breach::to_string).collect(),
         Ok(())
     }
 
-    async fn write_partners(&self, model: &Model) -> Result<(), String> {
+    async fn write_partners(&mut self, model: &Model) -> Result<(), String> {
         let partners = model.applied_partners();
         for bundle in partners.iter().flat_map(|partner| &partner.first_bundle) {
             if self
@@ -336,8 +339,31 @@ Refusal::Breach => result.breach.iter().map(Breach::to_string).collect(),
             }
         }
         let relationships = partners.iter().map(|partner| partner.relationship.clone());
-        self.federation
+        let ended = self
+            .federation
             .declare(&model.settings.name, relationships.collect());
+        self.former_partners.extend(ended);
+        self.former_partners.retain(|name| {
+            partners
+                .iter()
+                .all(|partner| partner.relationship.trust_domain.as_str() != name)
+        });
+        // Nobody would fetch their bundles again, so workloads would not learn of a revoked key.
+        while let Some(name) = self.former_partners.first().cloned() {
+            let command = Command::DeleteFederatedBundles(DeleteFederatedBundles {
+                trust_domains: vec![name.clone()],
+                mode: DeleteMode::Dissociate.into(),
+            });
+            if !self
+                .propose(command)
+                .await?
+                .federated_bundles
+                .iter()
+                .any(|result| result.more)
+            {
+                self.former_partners.remove(&name);
+            }
+        }
         Ok(())
     }
 

@@ -71,12 +71,14 @@ impl Api {
         let (state, issuer) = (&cluster.state, &issuance.issuer);
         let audit = parts.audit_reader.audit();
         let limits = RateLimits::new(config.ratelimit.clone(), config.trust_domain.clone());
+        let providers = verifier.clone();
         let gate = Arc::new(LocalGate::new(
             state.clone(),
             config.trust_domain.clone(),
             config.admin_ids.clone(),
             limits.clone(),
             parts.reports.contacts().clone(),
+            move |sign_in| super::departments::has_provider(&providers.settings(), sign_in),
         ));
         super::reload::allow(parts, Arc::clone(&gate), limits.clone(), verifier.clone());
         let pacing = pacing(config);

@@ -10,6 +10,7 @@ use chancery_conditions::catalogue::departments::SIGN_IN_PROVIDER_FAILING;
 use chancery_department::follow::Follower;
 use chancery_issuance::upstream::parent::Parent;
 use chancery_raft_store::command::{Actor, Command, EndSignIns};
+use chancery_raft_store::model::SignIn;
 use chancery_sign_in::{Settings, Verifier};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -89,25 +90,22 @@ pub(super) fn verifier(parts: &Parts, tasks: &mut JoinSet<()>) -> anyhow::Result
     Ok(verifier)
 }
 
+/// Whether the source of a sign-in is still there. That of a guest is the inviter, which `apply` checks.
+pub(super) fn has_provider(settings: &Settings, sign_in: &SignIn) -> bool {
+    sign_in.invited_as.is_some() || settings.still_admit(&sign_in.subject, &sign_in.provider_rules)
+}
+
 /// Runs once after a start or a reload. Later sign-ins may be of a provider that other nodes have already.
 async fn end_sign_ins_without_provider(
     state: &StateHandle,
     settings: &Settings,
 ) -> Result<(), tonic::Status> {
     state.ensure_latest().await?;
-    let has_provider = |subject: &str| {
-        subject
-            .split(':')
-            .nth(1)
-            .is_some_and(|name| settings.provider(name).is_some())
-    };
     let row_keys: Vec<_> = state
         .local()
         .access()
         .sign_ins_after(&[])
-        .filter(|sign_in| {
-            !sign_in.ended && sign_in.invited_as.is_none() && !has_provider(&sign_in.subject)
-        })
+        .filter(|sign_in| !sign_in.ended && !has_provider(settings, sign_in))
         .map(|sign_in| sign_in.row_key())
         .collect();
     for row_keys in row_keys.chunks(ENDED_AT_ONCE).map(<[_]>::to_vec) {

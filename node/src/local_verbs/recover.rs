@@ -5,7 +5,6 @@ use std::fmt::Write as _;
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-use anyhow::bail;
 use chancery_admin_client::{Host, text};
 use chancery_commands::ClusterRecover;
 use chancery_raft_store::command::OLDEST_LEVEL;
@@ -45,7 +44,7 @@ pub(super) fn run(verb: &ClusterRecover, host: &mut Host<'_>) -> anyhow::Result<
     let key = key.choose(verb.yes, &mut |text| Ok(host.err(text)?))?;
     if !verb.yes {
         host.err(&recovery.rehearse(&config, checked)?.to_string())?;
-        bail!("nothing was changed: repeat with -yes to recover from this node alone");
+        return Ok(());
     }
     if let Some(short) = recovery.short().filter(|_| !verb.short_store) {
         return Err(BackupError::Short {

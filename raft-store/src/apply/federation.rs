@@ -91,6 +91,16 @@ pub(super) fn delete_bundles(txn: &mut Txn<'_>, command: &DeleteFederatedBundles
     Ok(Ok(outcome))
 }
 
+/// Deletes a bundle if there is one, and removes its trust domain from all entries.
+pub(super) fn end_trust(txn: &mut Txn<'_>, name: &str) -> Result<(), StoreError> {
+    while delete_bundle(txn, name, DeleteMode::Dissociate, &mut {
+        DeleteFederatedBundles::ENTRIES_MAX
+    })?
+    .more
+    {}
+    Ok(())
+}
+
 /// The bundle is deleted last, so that no entry ever names a missing bundle.
 fn delete_bundle(
     txn: &mut Txn<'_>,

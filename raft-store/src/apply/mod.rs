@@ -49,9 +49,7 @@ pub(crate) use self::authority::retire_of_removed;
 use self::confine::Confinement;
 pub use self::narrowing::Bound;
 pub use self::withdrawal::{Object, Withdrawal, WithdrawalResult};
-use crate::command::{
-    Actor, Command, FEATURE_LEVEL, OLDEST_LEVEL, Outcome, Principal, Proposal, Refusal,
-};
+use crate::command::{Actor, Command, FEATURE_LEVEL, OLDEST_LEVEL, Outcome, Proposal, Refusal};
 use crate::feed::Change;
 use crate::model::{Cluster, ClusterTime, RunningTime};
 use crate::store::StoreError;
@@ -163,11 +161,7 @@ pub fn apply(
             txn.admin_socket_of = proposal.request.map_or(0, |request| request.node);
         }
         txn.creator = creator::of(&txn, proposal)?;
-        run(
-            &mut txn,
-            actor.and_then(|actor| actor.principal.as_deref()),
-            command,
-        )?
+        run(&mut txn, actor, command)?
     } else {
         Err(Refusal::ClockStep)
     };
@@ -227,13 +221,14 @@ fn check_level(cluster: &Cluster, command: &Command, log_index: u64) -> Result<(
 /// The inner `Err` is a refusal, the outer one a broken store.
 type Ruling = Result<Result<Outcome, Refusal>, StoreError>;
 
-fn run(txn: &mut Txn<'_>, principal: Option<&Principal>, command: &Command) -> Ruling {
+fn run(txn: &mut Txn<'_>, actor: Option<&Actor>, command: &Command) -> Ruling {
     if !txn.is_founded()? && !matches!(command, Command::Found(_)) {
         return Ok(Err(Refusal::Conflict));
     }
+    let principal = actor.and_then(|actor| actor.principal.as_deref());
     let limits = &mut Confinement::of(txn, principal)?;
-    if let Err(stop) = limits
-        .check(txn, command)
+    if let Err(stop) = confine::check_admin_entry(txn, actor)
+        .and_then(|()| limits.check(txn, command))
         .and_then(|()| origin::check_lock_stays(txn, limits, command))
     {
         return stop.outcome().map(Ok);

@@ -139,6 +139,7 @@ fn new(txn: &mut Txn<'_>, command: &BeginRotation) -> Result<Rotation, StoreErro
         // The rotation continues after its caller's sign-in has ended.
         actor: command.actor.clone().map(|actor| Actor {
             principal: None,
+            admin_entry_path: String::new(),
             ..actor
         }),
         downstream: command.downstream.clone(),

@@ -90,6 +90,12 @@ fn make(
     if result.refusal() == Refusal::None && action != SetAction::Delete {
         txn.join_set(&row_key, set)?;
     }
+    if result.refusal() == Refusal::None
+        && matches!(command, Command::DeleteRelationships(_))
+        && txn.is_upgraded()?
+    {
+        super::federation::end_trust(txn, &wanted.name())?;
+    }
     Ok(result)
 }
 

@@ -6,8 +6,8 @@
 use super::narrowing::Bound;
 use super::{agent, department, federation, host, lock, revocation};
 use crate::command::{
-    Actor, AgentPath, AuthorityName, Command, DeleteFederatedBundles, DeleteMode, DeleteSwarm,
-    DepartmentName, ImportBan, WithdrawRevocation,
+    Actor, AgentPath, AuthorityName, Command, DeleteSwarm, DepartmentName, ImportBan,
+    WithdrawRevocation,
 };
 use crate::model::{Authority, AuthorityKind, AuthorityStatus, Binding, Lock};
 use crate::store::StoreError;
@@ -210,16 +210,7 @@ impl Object {
             Self::Swarm(name) => {
                 let _ = revocation::delete_swarm(txn, &DeleteSwarm { name: name.clone() })?;
             }
-            Self::FederatedBundle(name) => {
-                let command = DeleteFederatedBundles {
-                    trust_domains: vec![name.clone()],
-                    mode: DeleteMode::Dissociate.into(),
-                };
-                while federation::delete_bundles(txn, &command)?
-                    .is_ok_and(|outcome| outcome.federated_bundles.iter().any(|result| result.more))
-                {
-                }
-            }
+            Self::FederatedBundle(name) => federation::end_trust(txn, name)?,
             Self::Relationship(name) => {
                 if txn.relationship(name)?.is_some() {
                     txn.remove_relationship(name);

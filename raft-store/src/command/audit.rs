@@ -23,6 +23,9 @@ pub struct Actor {
     /// The caller does not administer the whole cluster.
     #[prost(bool, tag = "5")]
     pub is_restricted: bool,
+    /// Path of the caller's SPIFFE ID, if its rights come from an entry with `admin`.
+    #[prost(string, tag = "6")]
+    pub admin_entry_path: String,
 }
 
 impl Actor {

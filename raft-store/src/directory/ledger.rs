@@ -166,12 +166,20 @@ impl Ledger {
     /// Unix second by which an authority's SVIDs with this path expire; 0 if there are none. It can be too late,
     /// because one row covers the SVIDs of all workloads.
     pub fn last_expiry(&self, kind: AuthorityKind, authority_id: &str, path: &str) -> i64 {
-        let last = |path| {
-            let prefix = holder_prefix(kind.into(), authority_id, Some(path));
-            self.below(&prefix).map(|(_, row)| row.until).max()
-        };
+        let last = |path| self.last_own_expiry(kind, authority_id, path);
         let paths = ancestors(path).chain(["", Holder::AGENTS]);
         paths.filter_map(last).max().unwrap_or(0)
+    }
+
+    /// The same by the rows with exactly this path, such as those of minted SVIDs.
+    pub fn last_own_expiry(
+        &self,
+        kind: AuthorityKind,
+        authority_id: &str,
+        path: &str,
+    ) -> Option<i64> {
+        let prefix = holder_prefix(kind.into(), authority_id, Some(path));
+        self.below(&prefix).map(|(_, row)| row.until).max()
     }
 
     /// Keys of rows that expired before this Unix second.

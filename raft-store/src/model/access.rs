@@ -51,6 +51,9 @@ pub struct SignIn {
     /// The inviter, if its rights come from roles. The sign-in ends with them.
     #[prost(message, optional, boxed, tag = "15")]
     pub inviter_principal: Option<Box<crate::command::Principal>>,
+    /// Digest of the provider's settings that decide who may sign in. Empty for a guest, and before feature level 25.
+    #[prost(bytes = "vec", tag = "16")]
+    pub provider_rules: Vec<u8>,
 }
 
 impl SignIn {

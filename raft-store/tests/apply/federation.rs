@@ -535,3 +535,36 @@ fn set_federated_bundles_stores_wit_authorities() {
     let stored = world.ask(|txn| txn.federated_bundle("other.org")).unwrap();
     assert_eq!(stored.wit_authorities.len(), 1);
 }
+
+#[test]
+fn apply_set_that_deletes_a_relationship_ends_the_trust_and_keeps_the_entries() {
+    use chancery_raft_store::command::{ApplySet, SetAction, SetChange, SetObject};
+
+    let mut world = World::new();
+    let partner = draft(
+        relationship("b.org", "https://b.org"),
+        Some(bundle("b.org", 1)),
+    );
+    let apply = |world: &mut World, action: SetAction, revision| {
+        let changes = vec![SetChange {
+            action: action.into(),
+            object: Some(SetObject::Relationship(partner.clone())),
+        }];
+        let set = "partners".into();
+        let outcome = world.ok(Command::ApplySet(ApplySet {
+            set,
+            revision,
+            changes,
+        }));
+        outcome.set.unwrap().revision
+    };
+    let revision = apply(&mut world, SetAction::Create, 0);
+    let entries = vec![federating("web", &["b.org"])];
+    world.ok(Command::CreateEntries(CreateEntries { entries }));
+    apply(&mut world, SetAction::Delete, revision);
+    assert_eq!(
+        (world.relationship("b.org"), world.bundle("b.org")),
+        (None, None)
+    );
+    assert!(world.entry("web").unwrap().federates_with.is_empty());
+}

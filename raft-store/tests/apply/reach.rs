@@ -159,3 +159,32 @@ fn create_entries_editor_of_an_isolated_cluster_cannot_name_servers() {
         [false, true]
     );
 }
+
+#[test]
+fn command_of_an_id_that_has_lost_admin_is_refused() {
+    let mut world = World::new();
+    let mut boss = entry("boss", "/p", "/boss", &["a"]);
+    boss.admin = true;
+    let mut by = |path: &str, command| {
+        let actor = Some(Actor {
+            admin_entry_path: path.into(),
+            ..Actor::default()
+        });
+        world.propose(&Proposal {
+            actor,
+            ..Proposal::new(None, command)
+        });
+    };
+    let create = |entry| {
+        Command::CreateEntries(CreateEntries {
+            entries: vec![entry],
+        })
+    };
+    by("", create(boss));
+    by("/boss", create(entry("1", "/p", "/one", &["a"])));
+    by("/one", create(entry("2", "/p", "/two", &["a"])));
+    assert_eq!(
+        ["1", "2"].map(|id| world.entry(id).is_some()),
+        [true, false]
+    );
+}

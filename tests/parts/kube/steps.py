@@ -113,7 +113,7 @@ def custom_resources() -> None:
     until("status", lambda: get("clusterstaticentry vm")["status"].items() >= {"rendered": True, "masked": False, "set": True}.items())
     assert "b.test" in chancery("federation list -status")
     kubectl("delete clusterstaticentry/vm clusterfederatedtrustdomain/b")
-    until("deletion", lambda: len(entries()) == 1 and "b.test" not in chancery("federation list -status"))
+    until("deletion", lambda: len(entries()) == 1 and "b.test" not in chancery("federation list -status") + chancery("bundle list"))
 
 
 def agent_config_typo() -> None:

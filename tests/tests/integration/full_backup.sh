@@ -37,7 +37,7 @@ files() {
     full 2 second
     eventually prints 'Last backup .*node 2; complete' at 1 status
     rm -f 2/chancery.data/full-backup/due
-    at 1 lock -spiffeID "$S/stolen" -reason test
+    at 1 lock -unknown -spiffeID "$S/stolen" -reason test
     prints 'lacks the latest authorities, locks' at 1 status
     mv elsewhere gone
     refuses 'incomplete.*hosts.pem' full 2 incomplete

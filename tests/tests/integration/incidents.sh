@@ -227,7 +227,7 @@ leaked_key() {
     at 1 unlock -spiffeID "$S/shop/web"
     eventually token_of till "$S/shop/web"
     stop 2
-    prints 'downstream clusters.*department shop' at 1 lock -spiffeID "$S/web/child" -reason test
+    prints 'downstream clusters.*department shop' at 1 lock -unknown -spiffeID "$S/web/child" -reason test
     grep -q "$S/web/child" web-1/*/locks.json
     crash 3
     prints 'until the rekey is repeated' at 1 rekey -spiffeID "$S/web" -wait 0s
@@ -278,10 +278,10 @@ owners() {
     refuses 'belong to others.*Ask a responder' as rita lock -host shop/till -reason test
     prints 'shop/till' as rita lock list
     as rita unlock -host shop/till
-    as rita lock -spiffeID "$S/shop/db" -reason own
-    at 1 lock -spiffeID "$S/shop/db" -reason platform
+    as rita lock -unknown -spiffeID "$S/shop/db" -reason own
+    at 1 lock -unknown -spiffeID "$S/shop/db" -reason platform
     refuses 'cluster administrators have locked' as rita unlock -spiffeID "$S/shop/db"
-    at 1 lock -spiffeID "$S/web" -reason hidden -for 2s
+    at 1 lock -unknown -spiffeID "$S/web" -reason hidden -for 2s
     lacks hidden as rita lock list
     eventually prints '^rekey .*hidden' at 1 lock list
     eventually token_of web-1 "$S/web"

@@ -48,6 +48,18 @@ matches() {
     prints 'Nothing is locked' at 1 lock list
     at 1 invite admin carol >invitation
     prints 'Invitations: .*carol' at 1 lock -person carol -reason test
+
+    refuses 'add -unknown' at 1 lock -spiffeID "$S/wbe" -reason test
+    prints "$S/wbe" at 1 lock list
+    at 1 lock -spiffeID "$S/wbe" -reason test -unknown
+    refuses "known as $S/Web," at 1 rekey -spiffeID "$S/web" -spiffeID "$S/Web" -wait 0s
+    refuses 'add -unknown' at 1 lock -person invited:Rita -reason test
+    # These have no entry, but valid SVIDs.
+    verifies 1 minted
+    at 1 lock -spiffeID "$S/minted" -reason test
+    at 1 entry create -entryID gone -parentID "$S/web-1" -spiffeID "$S/gone" -selector unix:uid:7
+    at 1 entry delete -entryID gone
+    at 1 lock -spiffeID "$S/gone" -reason test
 }
 
 published_keys() {

@@ -51,7 +51,7 @@ department() {
     is_well 2
     is_well 1
     # The lost cluster will never confirm a lock.
-    eventually lacks shop at 1 lock -spiffeID "$S/stolen" -reason test
+    eventually lacks shop at 1 lock -unknown -spiffeID "$S/stolen" -reason test
 }
 
 "$1"

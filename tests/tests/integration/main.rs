@@ -32,6 +32,7 @@ mod disk_keys;
 mod disks;
 mod entries;
 mod entry_files;
+mod exit_codes;
 mod faults;
 mod federation;
 mod federation_endpoint;

@@ -141,7 +141,7 @@ fn swarm_verbs_lead_from_create_to_delete() -> anyhow::Result<()> {
 
     server.run("swarm revoke research -all -yes")?;
     server.fails("swarm mint research -task three", "revoked")?;
-    server.run("swarm delete research")?;
+    server.fails("swarm delete research", "add -yes")?;
     ensure!(server.json("swarm show research")?["revoked"] == true);
     server.run("swarm delete research -yes")?;
     server.fails("swarm show research", "NotFound")

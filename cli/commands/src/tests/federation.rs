@@ -349,7 +349,7 @@ fn federation_list_and_show_print_relationships() {
 }
 
 #[test]
-fn federation_delete_sends_the_id() {
+fn federation_delete_as_spire_server_only_sends_the_id() {
     let result = |code| {
         let results = vec![batch_delete_federation_relationship_response::Result {
             status: status(code, "the message"),
@@ -367,18 +367,21 @@ fn federation_delete_sends_the_id() {
         Answer::refusal(DELETE, 2, "server error"),
     ]);
     let line = "federation delete -id spiffe://td-1.org";
-    assert_eq!(server.run(line).out, "federation relationship deleted.\n");
     assert_eq!(
-        server.run(line).err,
+        server.run_as_spire(line).out,
+        "federation relationship deleted.\n"
+    );
+    assert_eq!(
+        server.run_as_spire(line).err,
         "Error: failed to delete federation relationship \"td-1.org\": the message\n"
     );
     assert_eq!(
-        server.run(&format!("{line} -output json")).out,
+        server.run_as_spire(&format!("{line} -output json")).out,
         "{\"results\":[{\"status\":{\"code\":5,\"message\":\"the message\"},\
          \"trust_domain\":\"td-1.org\"}]}\n"
     );
     assert_eq!(
-        server.run(line).err,
+        server.run_as_spire(line).err,
         "Error: failed to delete federation relationship: rpc error: code = Unknown desc = server \
          error\n"
     );

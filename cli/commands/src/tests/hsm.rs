@@ -101,7 +101,7 @@ fn hsm_keys_sweep_destroys_only_orphans() {
         Answer::ok(LIST, &list()),
         Answer::ok(SWEEP, &kept),
     ]);
-    let proposed = server.run("hsm keys -sweep");
+    let proposed = server.run("hsm keys -sweep -dryRun");
     assert!(proposed.success, "{}", proposed.err);
     assert!(proposed.out.contains(&ID(3)) && proposed.out.contains(&ID(4)));
     assert!(!proposed.out.contains(&ID(1)) && !proposed.out.contains(&ID(5)));
@@ -142,7 +142,7 @@ fn hsm_keys_sweep_after_restore_names_keys_to_adopt() {
     let mut restored = list();
     restored.keys.retain(|key| key.owner() != Owner::Orphan);
     let server = FakeServer::start([Answer::ok(LIST, &restored), Answer::ok(LIST, &restored)]);
-    for flags in ["", " -yes"] {
+    for flags in [" -dryRun", " -yes"] {
         let outcome = server.run(&format!("hsm keys -sweep{flags}"));
         assert!(outcome.success, "{}", outcome.err);
         let out = outcome.out;

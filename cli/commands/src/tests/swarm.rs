@@ -271,9 +271,11 @@ fn swarm_delete_and_revoke_all_need_yes() {
             Answer::ok(method, &RevokeResponse::default()),
         ]);
         let run = |flags: &str| server.run(&format!("swarm {line}{flags}")).out;
-        assert!(run("").ends_with("Nothing was changed; repeat with -yes.\n"));
+        let forgotten = server.run(&format!("swarm {line}"));
+        assert!(!forgotten.success && forgotten.err.contains("add -yes"));
+        assert!(forgotten.out.starts_with("Would revoke all identities"));
         let json = "{\"dry_run\":true,\"swarm\":\"research\"}\n";
-        assert_eq!(run(" -output json"), json);
+        assert_eq!(run(" -dryRun -output json"), json);
         assert_eq!(run(" -yes"), done);
     }
 }

@@ -78,7 +78,7 @@ impl Denial {
     }
 
     /// The caller's key has no valid sign-in.
-    pub(super) fn signed_out(method: &str) -> Self {
+    pub(crate) fn signed_out(method: &str) -> Self {
         Self {
             why: SIGN_IN_AGAIN.to_owned(),
             ..Self::of_this_state(method, None)

@@ -84,8 +84,10 @@ impl Permit {
             Some((rights, _)) => !rights.everywhere(Right::Administer),
             None => !self.is_administrator(),
         };
+        let by_entry = self.id.as_ref().filter(|_| self.role == Role::AdminByEntry);
         Self {
             actor: Actor {
+                admin_entry_path: by_entry.map_or("", SpiffeId::path).to_owned(),
                 principal,
                 is_restricted,
                 ..actor

@@ -7,7 +7,7 @@ use chancery_identity::id::SpiffeId;
 use chancery_inspect::host_names::{alias_of, host_name};
 use chancery_raft_store::command::SetLocks;
 use chancery_raft_store::directory::{EntryOwners, Pending, SERVER_PATH};
-use chancery_raft_store::model::{Entry, Invitation, Lock, LockKind};
+use chancery_raft_store::model::{Authority, AuthorityKind, Entry, Invitation, Lock, LockKind};
 
 use crate::identities::is_platform;
 use crate::target::own_path;
@@ -88,9 +88,45 @@ impl Planner<'_> {
                     self.check_id(lock, effect.warnings.len() < SEARCHES_MAX)
                 }
             };
+            let is_unknown = match lock.kind() {
+                LockKind::Person => effect.hits.is_empty(),
+                _ => warning.is_some() && !self.may_be_held(lock),
+            };
+            effect
+                .unknown_targets
+                .extend(is_unknown.then(|| lock.target.clone()));
             effect.warnings.extend(warning);
         }
         effect.warnings.truncate(IDS_MAX);
+        effect.unknown_targets.truncate(IDS_MAX);
+    }
+
+    /// Whether somebody may have an SVID with this ID, although no entry has it.
+    fn may_be_held(&self, lock: &Lock) -> bool {
+        let directory = self.directory;
+        let Some(path) = own_path(directory, lock) else {
+            return false;
+        };
+        let is_issued_by = |server: &str| {
+            let department = directory.departments().of_server(server);
+            department.is_some_and(|one| one.contains(path) && one.prefix != path)
+        };
+        let is_minted = |authority: &Arc<Authority>| {
+            directory
+                .ledger()
+                .last_own_expiry(authority.kind(), &authority.id, path)
+                > Some(self.now)
+        };
+        directory.swarms().of_path(path).is_some()
+            || directory
+                .downstream_cas()
+                .any(|ca| is_issued_by(&ca.caller_path))
+            || directory
+                .former_entries()
+                .any(|(_, entry)| entry.spiffe_path == path)
+            || AuthorityKind::ALL
+                .into_iter()
+                .any(|kind| directory.authorities_of(kind).any(is_minted))
     }
 
     /// The open invitations and tokens that the command ends.

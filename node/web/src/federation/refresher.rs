@@ -201,10 +201,16 @@ impl Federation {
     }
 
     /// Replaces the relationships that the custom resources of a Kubernetes cluster declare. Those
-    /// from commands and from the configuration take precedence.
-    pub fn declare(&self, cluster: &str, relationships: Vec<Relationship>) {
-        lock(&self.0.declared).insert(cluster.to_owned(), relationships);
+    /// from commands and from the configuration take precedence. Returns the trust domains that have no relationship any more.
+    pub fn declare(&self, cluster: &str, relationships: Vec<Relationship>) -> Vec<String> {
+        let before = lock(&self.0.declared).insert(cluster.to_owned(), relationships);
         self.0.wake.notify_one();
+        let related = self.related();
+        let names = before
+            .into_iter()
+            .flatten()
+            .map(|one| one.trust_domain.to_string());
+        names.filter(|name| !related.contains(name)).collect()
     }
 
     pub(super) fn leads(&self) -> bool {

@@ -63,6 +63,18 @@ impl Stop {
     }
 }
 
+/// The node that admitted the caller by an entry may have been behind.
+pub(super) fn check_admin_entry(txn: &Txn<'_>, actor: Option<&crate::Actor>) -> Verdict {
+    let path = actor.map_or("", |actor| &actor.admin_entry_path);
+    match path.is_empty()
+        || !txn.is_upgraded()?
+        || txn.entries_named(path)?.iter().any(|entry| entry.admin)
+    {
+        true => Ok(()),
+        false => Err(Breach::new(Rule::Role, "", "", "").into()),
+    }
+}
+
 /// The limits of one command.
 #[derive(Default)]
 pub(super) struct Confinement {

@@ -288,6 +288,23 @@ async fn sign_in_survives_a_lost_node_and_ends_on_request() -> anyhow::Result<()
 }
 
 #[tokio::test]
+async fn sign_in_after_its_provider_has_changed_is_refused_at_once() -> anyhow::Result<()> {
+    let issuer = Issuer::start()?;
+    let cluster = start(1, &issuer)?;
+    let [editor, viewer, root] =
+        ["editor", "viewer", "root"].map(|job| issuer.job(&cluster, job, "viewer -all"));
+    let file = &cluster.nodes()[0].config;
+    let changed = std::fs::read_to_string(file)?
+        .replace("job = \"editor\"", "job = \"other\"")
+        .replace("name = \"viewer\"", "name = \"renamed\"");
+    std::fs::write(file, changed)?;
+    cluster.ok("config reload")?;
+    editor?.refused("entry show", "chancery login")?;
+    viewer?.refused("entry show", "chancery login")?;
+    root?.ok("entry show").map(drop)
+}
+
+#[tokio::test]
 async fn program_with_an_svid_has_its_roles_and_an_admin_gains_nothing() -> anyhow::Result<()> {
     let cluster = start(1, &Issuer::start()?)?;
     let api = &cluster.nodes()[0].api;

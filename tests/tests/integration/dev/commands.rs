@@ -13,7 +13,7 @@ chancery token generate -ttl 7d
 chancery department create shop
 chancery swarm create research -minter $id/web
 chancery role bind viewer -spiffeID $id/web -all
-chancery lock -spiffeID $id/old -reason test -for 1d
+chancery lock -unknown -spiffeID $id/old -reason test -for 1d
 chancery federation create -trustDomain other.test -bundleEndpointURL "https://$api" -bundleEndpointProfile https_web
 chancery bundle show | chancery bundle set -id spiffe://other.test
 chancery invite admin alice | chancery login -invitation

@@ -147,7 +147,11 @@ async fn load_rotate_on_cluster_in_use_warns_and_asks_at_a_terminal() -> anyhow:
     );
     ensure!(active().await? == before);
 
-    let output = text(&rotate.output()?);
+    let refused = rotate.output()?;
+    ensure!(!refused.status.success() && text(&refused).contains("add --yes"));
+    ensure!(active().await? == before);
+
+    let output = text(&rotate.arg("--yes").output()?);
     ensure!(
         output.contains("2 hosts and entries of other users"),
         "{output}"

@@ -143,10 +143,15 @@ pub(super) fn entries(path: &str, host: &mut Host<'_>) -> Result<Spool<Entry>, C
 /// Reads all IDs of the file at `path`.
 ///
 /// # Errors
-/// [`CliError::File`], [`CliError::Json`].
+/// [`CliError::File`], [`CliError::Json`]; the file has none, unless the program has SPIRE's name.
 pub(super) fn ids(path: &str, host: &mut Host<'_>) -> Result<Spool<String>, CliError> {
     let folder = spool::folder(host);
     let ids = input::stream(path, host, |reader, _| parse_ids(reader, path, &folder))?;
+    if ids.count() == 0 && !host.is_spire_server {
+        return Err(CliError::Message(format!(
+            "nothing was deleted, because {path} lists no entry; it must be an object {{\"ids\": [...]}}"
+        )));
+    }
     ids.warn(host)?;
     Ok(ids)
 }

@@ -94,7 +94,7 @@ pub(super) fn written(
 }
 
 impl<R: Message + Default> Sent<R> {
-    /// Prints all results. As with SPIRE, a failed item is an error only without `-output json`.
+    /// Prints all results. A failed item is an error, except with `-output json` under SPIRE's name.
     pub(super) fn print(
         self,
         session: &mut Session<'_, '_>,
@@ -105,7 +105,12 @@ impl<R: Message + Default> Sent<R> {
         if session.is_json() {
             let response = ListJson::new(wording.response, &(), "results")?;
             long_list::json(session, &response, results.count(), results.iter())?;
-            return stopped.map_or(Ok(()), Err);
+            let has_failed =
+                |result: Result<R, _>| result.is_ok_and(|result| (wording.result)(&result).failed);
+            let fails = !session.host().is_spire_server && results.iter().any(has_failed);
+            return stopped
+                .or(fails.then_some(CliError::Batch(wording.failure)))
+                .map_or(Ok(()), Err);
         }
         let texts = || {
             results

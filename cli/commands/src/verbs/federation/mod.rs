@@ -1,5 +1,6 @@
 //! `federation`: relationships with other trust domains.
 
+mod delete;
 mod pretty;
 mod relationship;
 
@@ -12,9 +13,9 @@ use chancery_api::chancery::federation::v1::federation_client::FederationClient;
 use chancery_api::chancery::federation::v1::{GetStatusRequest, GetStatusResponse};
 use chancery_api::spire::api::server::trustdomain::v1::trust_domain_client::TrustDomainClient;
 use chancery_api::spire::api::server::trustdomain::v1::{
-    BatchCreateFederationRelationshipRequest, BatchDeleteFederationRelationshipRequest,
-    BatchUpdateFederationRelationshipRequest, GetFederationRelationshipRequest,
-    ListFederationRelationshipsRequest, ListFederationRelationshipsResponse, RefreshBundleRequest,
+    BatchCreateFederationRelationshipRequest, BatchUpdateFederationRelationshipRequest,
+    GetFederationRelationshipRequest, ListFederationRelationshipsRequest,
+    ListFederationRelationshipsResponse, RefreshBundleRequest,
 };
 use chancery_api::spire::api::types::{FederationRelationship, Status};
 use clap::{Args, Subcommand};
@@ -44,9 +45,9 @@ pub(crate) enum Verb {
     /// Shows the relationship with one trust domain
     #[command(after_help = "Example:\n  chancery federation show -trustDomain other.org")]
     Show(Show),
-    /// Deletes the relationship with one trust domain
+    /// Ends the trust in another trust domain: deletes the relationship and the bundle, and removes it from entries
     #[command(after_help = "Example:\n  chancery federation delete -id spiffe://other.org")]
-    Delete(One),
+    Delete(delete::Delete),
     /// Fetches the bundle of one trust domain now
     #[command(after_help = "Example:\n  chancery federation refresh -id spiffe://other.org")]
     Refresh(Refresh),
@@ -98,16 +99,6 @@ pub(crate) struct Refresh {
     /// Also shows when the bundle will be fetched again
     #[arg(long)]
     status: bool,
-    #[command(flatten)]
-    common: Common,
-}
-
-/// One relationship.
-#[derive(Debug, Args)]
-pub(crate) struct One {
-    /// SPIFFE ID of the trust domain; required
-    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
-    id: String,
     #[command(flatten)]
     common: Common,
 }
@@ -335,41 +326,6 @@ impl Show {
                     self.trust_domain,
                     pretty::relationship(&relationship)
                 ))
-            },
-        )
-    }
-}
-
-impl One {
-    fn id(&self) -> Result<String, CliError> {
-        if self.id.is_empty() {
-            return Err(CliError::Flags("id is required"));
-        }
-        Ok(self.id.clone())
-    }
-
-    async fn delete(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let trust_domains = vec![self.id()?];
-        let mut client = client(session).await?;
-        let call = client.batch_delete_federation_relationship(request(
-            BatchDeleteFederationRelationshipRequest { trust_domains },
-        ));
-        let deleted = session
-            .call(call)
-            .await
-            .map_err(CliError::during("failed to delete federation relationship"))?;
-        session.print(
-            "spire.api.server.trustdomain.v1.BatchDeleteFederationRelationshipResponse",
-            &deleted,
-            || {
-                let result = deleted.results.first().ok_or_else(CliError::no_result)?;
-                match failed(result.status.as_ref()) {
-                    None => Ok("federation relationship deleted.\n".to_owned()),
-                    Some(status) => Err(CliError::Message(format!(
-                        "failed to delete federation relationship {:?}: {}",
-                        result.trust_domain, status.message
-                    ))),
-                }
             },
         )
     }

@@ -21,7 +21,7 @@ const SWEPT_MAX: usize = 1_000;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
         chancery hsm keys\n  \
-        chancery hsm keys -sweep\n  \
+        chancery hsm keys -sweep -dryRun\n  \
         chancery hsm keys -sweep -yes")]
 pub(crate) struct Keys {
     /// Lists only orphans: keys of this cluster that no authority uses
@@ -37,7 +37,7 @@ pub(crate) struct Keys {
 /// `hsm adopt`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
-        chancery hsm adopt\n  \
+        chancery hsm adopt -dryRun\n  \
         chancery hsm adopt -yes\n\n\
     Run it after a restore or recovery, when no server of the former cluster runs any more. Otherwise `hsm keys \
     -sweep -yes` could destroy keys that the former cluster still uses.")]

@@ -37,7 +37,7 @@ const SERVER_HELP: &str = "A stolen server: its node ID, or DEPARTMENT/NODE. Rem
     chancery lock -spiffeID spiffe://example.org/web -reason \"under review\" -for 4h\n  \
     chancery lock -server payments/2 -reason \"disk stolen\"\n  \
     chancery lock -person alice@example.org -reason \"phished\"\n\n\
-    It prints what the lock applies to, whom it interrupts, and what stays valid. It warns if nothing matches."
+    It prints what the lock applies to, whom it interrupts, and what stays valid. If nothing matches, it sets the lock and fails."
 )]
 pub(crate) struct Lock {
     #[command(subcommand)]
@@ -59,6 +59,9 @@ pub(crate) struct Lock {
     /// Ends the lock after this time, such as 4h; by default it lasts until `unlock`
     #[arg(long = "for", value_name = "DURATION", value_parser = flags::seconds)]
     seconds: Option<u32>,
+    /// Succeeds even if nobody has this SPIFFE ID or name yet
+    #[arg(long)]
+    unknown: bool,
     /// Only prints what it would do
     #[arg(long = "dryRun")]
     dry_run: bool,
@@ -104,6 +107,9 @@ pub(crate) struct Rekey {
     /// Longest time for the holders to renew, at most 20s
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds, default_value = "10s")]
     wait: u32,
+    /// Succeeds even if nobody has this SPIFFE ID yet
+    #[arg(long)]
+    unknown: bool,
     /// Only prints what it would do
     #[arg(long = "dryRun")]
     dry_run: bool,
@@ -187,7 +193,7 @@ impl Lock {
             };
             let mut client = client(session).await?;
             let effect = session.call(client.create_lock(request(message))).await;
-            print(session, &effect.map_err(plain)?, self.dry_run)
+            print(session, &effect.map_err(plain)?, self.dry_run, self.unknown)
         })
     }
 }
@@ -228,7 +234,7 @@ impl Rekey {
                 dry_run: self.dry_run,
             }));
             let effect = session.call(call).await.map_err(plain)?;
-            print(session, &effect, self.dry_run)
+            print(session, &effect, self.dry_run, self.unknown)
         })
     }
 }
@@ -266,7 +272,12 @@ async fn client(session: &Session<'_, '_>) -> Result<LocksClient<Channel>, CliEr
     Ok(LocksClient::new(session.channel().await?))
 }
 
-fn print(session: &mut Session<'_, '_>, of: &api::Effect, dry_run: bool) -> Result<(), CliError> {
+fn print(
+    session: &mut Session<'_, '_>,
+    of: &api::Effect,
+    dry_run: bool,
+    may_be_unknown: bool,
+) -> Result<(), CliError> {
     let report = effect::Report {
         effect: of,
         dry_run,
@@ -278,9 +289,16 @@ fn print(session: &mut Session<'_, '_>, of: &api::Effect, dry_run: bool) -> Resu
         of.warnings.get(WARNINGS_IN_METADATA..).unwrap_or_default(),
         session.host(),
     )?;
-    match dry_run {
-        true => input::warn(&of.failures, session.host()),
-        false => fail_for(&of.failures),
+    if dry_run {
+        return input::warn(&of.failures, session.host());
+    }
+    fail_for(&of.failures)?;
+    match may_be_unknown || of.unknown_targets.is_empty() {
+        true => Ok(()),
+        false => Err(CliError::Message(format!(
+            "nobody is known as {}, so this may have stopped nobody. It is in force all the same. Check the name; if it is right, add -unknown",
+            printable(&of.unknown_targets.join(", "))
+        ))),
     }
 }
 

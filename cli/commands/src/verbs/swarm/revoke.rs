@@ -61,7 +61,7 @@ pub(crate) struct Revoke {
 /// `swarm delete`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
-    chancery swarm delete research\n  \
+    chancery swarm delete research -dryRun\n  \
     chancery swarm delete research -yes\n\n\
     A new swarm with the same prefix cannot mint until the revoked identities have ended.")]
 pub(crate) struct Delete {
@@ -286,7 +286,7 @@ pub(super) async fn dry_run(
     let swarm = get_swarm(session, &mut client, name).await?;
     let template = template_of(&swarm)?;
     let advice = format!(
-        "Would {verb} all identities of {} and {then}. Nothing was changed; repeat with -yes.\n",
+        "Would {verb} all identities of {} and {then}.\n",
         printable(&template.name)
     );
     if !session.is_json() {

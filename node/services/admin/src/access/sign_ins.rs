@@ -174,6 +174,8 @@ impl SignIns for SignInsService {
             key_caller(&request)?,
             request.get_ref(),
         );
+        // Before the check, so that a reload in between ends this sign-in.
+        let settings = self.verifier.settings();
         let verified = self.verifier.verify(
             &asked.provider,
             &asked.token,
@@ -188,7 +190,10 @@ impl SignIns for SignInsService {
         self.check_room(&verified.subject)?;
         self.check_epoch(&verified)?;
         let warning = self.warning(&asked.provider, &verified);
-        let settings = self.verifier.settings();
+        let provider_rules = settings
+            .provider(&asked.provider)
+            .filter(|_| self.state.local().cluster().is_upgraded())
+            .map(|provider| provider.rules());
         let ttl = u64::try_from(asked.ttl).ok().filter(|ttl| *ttl > 0);
         let ttl = ttl
             .unwrap_or(settings.default_ttl.as_secs())
@@ -205,6 +210,7 @@ impl SignIns for SignInsService {
             groups: verified.groups,
             token_subject: verified.token_subject,
             address: caller.address().to_string(),
+            provider_rules: provider_rules.unwrap_or_default(),
             ..SignIn::default()
         };
         let row_key = sign_in.row_key();

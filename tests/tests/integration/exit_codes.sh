@@ -1,0 +1,50 @@
+# shellcheck shell=bash
+# The scenarios of exit_codes.rs.
+# shellcheck disable=SC2119 # The flags of first are optional.
+# shellcheck source=tests/tests/integration/scenario.sh
+. "$(dirname "$0")/scenario.sh"
+
+as_spire() { ln -sf "$BIN/chancery" spire-server; ./spire-server "$@" -socketPath "$PWD/1/admin.sock"; }
+federate() { at 1 federation create -trustDomain other.org -bundleEndpointProfile https_web -bundleEndpointURL "https://127.0.0.1:$PORT"; }
+fetch() { chancery-agent api fetch x509 -socketPath web/public/api.sock; }
+
+federation() {
+    first
+    host 1 web ''
+    at 1 bundle show | at 1 bundle set -id spiffe://other.org
+    at 1 entry create -parentID "$S/web" -spiffeID "$S/partner" -selector "unix:uid:$UID" -federatesWith spiffe://other.org
+    eventually prints other.org fetch
+
+    federate
+    as_spire federation delete -id spiffe://other.org
+    federate
+    at 1 federation delete -id spiffe://other.org -keepBundle
+    prints other.org at 1 bundle list
+
+    federate
+    at 1 federation delete -id spiffe://other.org
+    eventually lacks other.org fetch
+    grep "$S/partner" out
+    refuses 'not found' at 1 federation delete -id spiffe://other.org -output json
+}
+
+nothing_changed() {
+    first
+    echo '{"entries": ["web"]}' >misnamed
+    refuses 'nothing was deleted' at 1 entry delete -file misnamed
+    as_spire entry delete -file misnamed
+    echo '{"ids": ["web"]}' >unknown
+    refuses 'not found' at 1 entry delete -file unknown -output json
+    as_spire entry delete -file unknown -output json
+
+    at 1 swarm create bots -kind x509
+    for line in 'swarm revoke bots -all' 'swarm delete bots' 'hsm keys -sweep' 'cluster clock set'; do
+        read -ra words <<<"$line"
+        refuses 'add -yes' at 1 "${words[@]}"
+        at 1 "${words[@]}" -dryRun
+    done
+    at 1 hsm keys
+    at 1 swarm mint bots -task still-works
+}
+
+"$1"
