@@ -34,6 +34,8 @@ nothing_changed() {
     refuses 'nothing was deleted' at 1 entry delete -file misnamed
     as_spire entry delete -file misnamed
     echo '{"ids": ["web"]}' >unknown
+    refuses 'has no entries' at 1 entry create -data unknown
+    refuses federationRelationships at 1 federation create -data misnamed
     refuses 'not found' at 1 entry delete -file unknown -output json
     as_spire entry delete -file unknown -output json
 

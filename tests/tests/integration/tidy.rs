@@ -4,6 +4,7 @@
 mod build;
 mod crates;
 mod errors;
+mod exit_zero;
 mod release_check;
 mod warnings;
 

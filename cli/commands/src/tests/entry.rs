@@ -170,13 +170,13 @@ fn entry_update_large_file_needs_several_requests() {
 }
 
 #[test]
-fn entry_create_prints_warnings_about_the_file() {
-    let server = FakeServer::start([Answer::ok(CREATE, &BatchCreateEntryResponse::default())]);
+fn entry_create_file_without_its_list_fails() {
+    let server = FakeServer::start([]);
     let outcome = server.run_with_input("entry create -data -", "\u{feff}{\"entry\":[]}");
-    assert!(outcome.success);
+    assert!(!outcome.success);
     assert_eq!(
         outcome.err,
-        "warning: - has no entries; it must be an object {\"entries\": [...]}\n"
+        "Error: - has no entries; it must be an object {\"entries\": [...]}\n"
     );
 }
 

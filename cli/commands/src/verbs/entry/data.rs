@@ -134,6 +134,14 @@ pub(super) fn entries(path: &str, host: &mut Host<'_>) -> Result<Spool<Entry>, C
     let entries = input::stream(path, host, |reader, bar| {
         parse_entries(reader, path, &folder, bar, &mut warnings)
     });
+    // Without entries, the only warning is that their list is missing.
+    if let (Ok(0), [problem], false) = (
+        entries.as_ref().map(Spool::count),
+        &warnings[..],
+        host.is_spire_server,
+    ) {
+        return Err(CliError::Message(problem.clone()));
+    }
     input::warn(&warnings, host)?;
     let entries = entries?;
     entries.warn(host)?;
