@@ -16,6 +16,7 @@ Release: 1
 Summary: %{title}
 License: Apache-2.0
 %{?units:Requires(post,preun): systemd}
+%{?policy:OrderWithRequires: policycoreutils selinux-policy-targeted}
 
 %description
 %include %{_topdir}/description
@@ -27,10 +28,24 @@ cp -a "%{tree}/." "%{buildroot}"
 
 # $1 is the number of installed versions after the step: 0 in a removal, 2 and then 1 in an upgrade.
 %if %{defined units}
+# A removal renames changed settings. With the default file in their place, the next backup could delete older ones.
+# Only this step runs before rpm decides which files to write, and it must not need a shell.
+%pretrans -p <lua>
+local settings = "/etc/default/%{name}"
+if not posix.stat(settings) and posix.stat(settings .. ".rpmsave") then
+    assert(os.rename(settings .. ".rpmsave", settings))
+end
+
 %post
 set -e
 systemd-sysusers %{name}.conf
 systemd-tmpfiles --create %{name}.conf || true
+%if %{defined policy}
+if [ -e /etc/selinux/config ] && command -v semodule >/dev/null; then
+    semodule --priority=200 --install=%{policy} || echo "%{name}: cannot install %{policy}; confined services cannot read their SVIDs" >&2
+    [ ! -d /run/chancery-svid ] || restorecon -R /run/chancery-svid || true
+fi
+%endif
 # The service does not start until it has a configuration.
 [ "$1" != 1 ] || systemctl --quiet --no-reload enable %{name}.service || true
 if [ -d /run/systemd/system ]; then
@@ -51,5 +66,8 @@ if [ "$1" = 0 ]; then
 fi
 
 %postun
+%if %{defined policy}
+[ "$1" != 0 ] || semodule --priority=200 --remove=%{name} >/dev/null 2>&1 || true
+%endif
 [ ! -d /run/systemd/system ] || systemctl daemon-reload || true
 %endif

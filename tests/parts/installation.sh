@@ -78,11 +78,11 @@ run_page() {
 }
 
 # Writes FOLDER/packages, and the server with a higher version as FOLDER/newer.deb.
-build_packages() {
+build_packages() { # a folder, a version below 0.0.2
     step "packages"
     # Quickly: without debug symbols, and compressed less.
     export DEB_BUILD_OPTIONS=noautodbgsym DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1
-    OUT="$1/packages" VERSION=0.0.1 scripts/deb >/dev/null
+    OUT="$1/packages" VERSION=${2:-0.0.1} scripts/deb >/dev/null
     dpkg-deb --raw-extract "$1"/packages/chancery_*.deb "$1/newer"
     sed -i 's/^Version: .*/Version: 0.0.2/' "$1/newer/DEBIAN/control"
     dpkg-deb --root-owner-group --build "$1/newer" "$1/newer.deb" >/dev/null
