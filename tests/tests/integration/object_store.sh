@@ -4,15 +4,16 @@
 # shellcheck source=tests/tests/integration/scenario.sh
 source "$(dirname "$0")/scenario.sh"
 ip link set lo up
-# SeaweedFS names its Unix sockets after its ports, so each scenario needs other ports all the same.
-MASTER=$((10000 + PORT % 10000))
+# SeaweedFS names its Unix sockets after its ports, so each scenario needs other ports all the same. It also
+# listens 10,000 above each port, which must be below those of the servers.
+MASTER=$((2000 + PORT % 7000))
 STORE=http://127.0.0.1:$((MASTER + 1))/backups/chancery
 export AWS_ACCESS_KEY_ID=server AWS_SECRET_ACCESS_KEY=server-secret NO_PROXY=127.0.0.1 no_proxy=127.0.0.1
 echo "backup.store = '$STORE'" >>extra
 
 reading() { AWS_ACCESS_KEY_ID=operator AWS_SECRET_ACCESS_KEY=operator-secret "$@"; }
 verify() { reading chancery backup verify -file "${1:-$STORE}" -recoveryKeyFile key; }
-shell() { echo "$1" | "$WEED" shell -master "127.0.0.1:$MASTER"; }
+shell() { echo "$1" | timeout 30 "$WEED" shell -master "127.0.0.1:$MASTER"; }
 is_after() { [ "$(date +%s)" -gt "$1" ]; }
 objects() { shell 'fs.tree /buckets/backups'; }
 cluster_id() { at 1 cluster status -output json | grep -oP '"cluster_id": ?"\K[^"]+' | sed -n 1p; }
