@@ -114,7 +114,7 @@ def restore_parent(parent: Release, socket: Path) -> None:
     def at_host() -> str:
         return run("chancery-agent", "api", "fetch", "x509", "-output", "json", "-socketPath", socket)
 
-    parent.chancery("entry create -entryID deleted -parentID /vm-1 -spiffeID /deleted -selector unix:uid:1")
+    parent.chancery("entry create -entryID deleted -parentID spiffe://example.org/vm-1 -spiffeID spiffe://example.org/deleted -selector unix:uid:1")
     parent.chancery("entry delete -entryID deleted")
     parent.shell(blocks("backup full"))
     before, published = at_host(), parent.kubectl("get configmap chancery-bundle -o jsonpath={.data}")

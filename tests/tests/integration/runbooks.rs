@@ -269,6 +269,9 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
         pages.block(full_backups, start)?;
     }
 
+    // object_store.sh runs with such a setting.
+    pages.block(full_backups, "[backup]")?;
+
     // A file that root left there.
     ensure!(rustix::process::geteuid().is_root(), "needs root");
     two.run("systemctl stop chancery; chown 0 /var/lib/chancery/identity")?;
