@@ -1,4 +1,5 @@
 # Runs four instances of chancery-load against the servers of the Helm chart; see docs/guides/load.md.
+# The chart's value registrar.privilegedIDs must have the SPIFFE ID below.
 # Replace IMAGE and START_AT. Every user who may create pods in this namespace can administer the
 # servers, so delete these objects after the run.
 apiVersion: v1

@@ -626,6 +626,13 @@ impl Command {
                 ..
             }) => command.token.iter().any(|token| token.name.is_some()),
             Self::CreateInvitation(command) => command.invitation.naming() != Naming::Shared,
+            Self::CreateDepartment(department) => department.policy().needs_upgrade(),
+            Self::UpdateDepartment(command) => {
+                command.limits.policy.iter().any(|p| p.needs_upgrade())
+            }
+            Self::ApplySet(command) => command.changes.iter().any(|change| {
+                matches!(&change.object, Some(SetObject::Department(d)) if d.policy().needs_upgrade())
+            }),
             Self::EnrolDepartment(command) => command.replaces,
             Self::EndSignIns(command) => command.may_be_stolen,
             Self::SetLocks(command) => command.lock.iter().any(|lock| lock.credentials_until != 0),

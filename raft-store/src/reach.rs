@@ -69,6 +69,18 @@ impl ReachSearch {
             .try_for_each(|parent| department.check_selectors(parent, entry))
     }
 
+    /// Checks that an entry reaches no shared host on which its department [is unconfined](Department::is_unconfined_on).
+    pub fn check_confined(&mut self, directory: &Directory, entry: &Entry) -> Result<(), Breach> {
+        let department = directory.departments().of_path(&entry.spiffe_path);
+        let Some(department) = department.filter(|d| d.unconfined_parents().next().is_some())
+        else {
+            return Ok(());
+        };
+        let Ok(shared) = self.shared_above(directory, department, entry);
+        // `check` reports why the search has ended early.
+        check_confined(department, entry, &shared.unwrap_or_default())
+    }
+
     /// Whether a caller that holds the state's lock should release it, and continue with a new search.
     pub fn is_long(&self) -> bool {
         self.work > WORK_MAX / 10
@@ -234,10 +246,23 @@ fn is_foreign<H: Hosts>(
     })
 }
 
-/// Adds `parent` if it requires selectors, and no parent in the list requires the same.
+/// Checks an entry against the shared parents above it.
+pub(crate) fn check_confined(
+    department: &Department,
+    entry: &Entry,
+    shared: &[String],
+) -> Result<(), Breach> {
+    let breach = || Breach::new(Rule::Unconfined, &department.name, &entry.spiffe_path, "");
+    match shared.iter().any(|path| department.is_unconfined_on(path)) {
+        true => Err(breach()),
+        false => Ok(()),
+    }
+}
+
+/// Adds `parent` if it requires selectors or should, and no parent in the list requires the same.
 fn add_shared(shared: &mut Vec<String>, department: &Department, parent: &str) {
     let required = department.required_below(parent);
-    if !required.is_empty()
+    if (!required.is_empty() || department.is_unconfined_on(parent))
         && !shared
             .iter()
             .any(|known| department.required_below(known) == required)

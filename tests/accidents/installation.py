@@ -51,7 +51,7 @@ class Installation:
     def add_department(self):
         server = Server(self, "department")
         server.prefix += "/payments"
-        self._join(server, self.first.write("invite", "department", "payments"), [])
+        self._join(server, self.first.write("invite", "department", "payments", "-sharedTrustDomain"), [])
         return server
 
     def invite_host(self, server=None, disk=None):

@@ -324,7 +324,7 @@ class World:
 
     def add_department(self, name):
         cluster = Cluster(self, name)
-        cluster.join(self.machine("d"), self.root.any().call("invite", "department", name))
+        cluster.join(self.machine("d"), self.root.any().call("invite", "department", name, "-sharedTrustDomain"))
         self.clusters.append(cluster)
         return cluster
 

@@ -50,6 +50,11 @@ pub fn policy_fields(limits: &Limits) -> Vec<(&'static str, String)> {
     [
         (!policy.required_selectors.is_empty())
             .then(|| ("Needs selector", policy.required_selectors.join(" or "))),
+        policy
+            .any_process
+            .then(|| ("Any process", "allowed".to_owned())),
+        (!policy.allowed_namespaces.is_empty())
+            .then(|| ("Namespaces", policy.allowed_namespaces.join(", "))),
         (!policy.agents.is_empty()).then(|| ("Owns agents", policy.agents.join(", "))),
         (token_ttl > 0).then(|| {
             (
@@ -57,7 +62,7 @@ pub fn policy_fields(limits: &Limits) -> Vec<(&'static str, String)> {
                 format!("at most {}", crate::text::duration(token_ttl.into())),
             )
         }),
-        (changes > 0).then(|| ("Changes", format!("at most {changes} per hour"))),
+        (changes > 0).then(|| ("Changes", format!("at most {changes} per hour per server"))),
         policy
             .allows_downstream
             .then(|| ("Further CAs", "allowed".to_owned())),

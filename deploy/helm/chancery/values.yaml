@@ -159,11 +159,12 @@ registrar:
   # Its entries stay when you turn it off. So remove the rules first, and apply that.
   enabled: true
   # Only custom resources of this class apply. Two releases in one Kubernetes cluster need different classes.
-  # Changing it takes the pods' identities away until the servers have restarted; docs/reference/helm-chart.md has a safe order.
   className: ""
   watchClassless: false
-  # Writes no entry that breaks the limits of its department.
+  # New and edited resources must always keep the limits of departments. With this, so must those that an older release has applied.
   enforceDepartments: false
+  # SPIFFE IDs to which custom resources may give `admin` or `downstream`.
+  privilegedIDs: []
   # Regular expressions. The namespaces of the servers and the agents are always ignored.
   ignoreNamespaces: ["^kube-system$", "^kube-public$"]
 

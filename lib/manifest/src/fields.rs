@@ -79,12 +79,14 @@ const DEPARTMENT: &[Field] = &[
     optional("max_ttl", Duration, "Longest lifetime of an SVID. Default: 24h."),
     optional("max_entries", Count, "Most entries. Default: 10,000."),
     optional("max_agents", Count, "Most agents and unused join tokens together. Default: 1,000."),
-    optional("max_signatures_per_second", Count, "Most signatures per second on each node. Default: 1,000."),
+    optional("max_signatures_per_second", Count, "Most signatures per second per server. Default: 1,000."),
     optional("required_selectors", List(Any), "Entries below an allowed parent need one of these. Each is type:value, or PATH=type:value for one parent."),
     optional("agents", List(Any), "Agents that it owns: paths with everything below them, or node selectors."),
     optional("max_token_ttl", Duration, "Longest lifetime of a join token. Default: no limit."),
-    optional("max_changes_per_hour", Count, "Most changes per hour on each node. Default: twice max_entries, and at least 20,000."),
+    optional("max_changes_per_hour", Count, "Most changes per hour per server. Default: twice max_entries, and at least 20,000."),
     optional("allows_downstream", Flag, "Its own cluster may add downstream servers."),
+    optional("any_process", Flag, "Its entries may match any process below allowed parents that have no required selector, also those of other teams."),
+    optional("allowed_namespaces", List(Any), "Kubernetes namespaces that its IDs may name as /ns/NAME/, besides those of its required selectors; * for all."),
 ];
 
 #[rustfmt::skip]

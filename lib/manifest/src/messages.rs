@@ -133,6 +133,8 @@ pub(crate) fn message(
                     max_token_ttl: v.number("max_token_ttl"),
                     max_changes_per_hour: v.number("max_changes_per_hour"),
                     allows_downstream: v.flag("allows_downstream"),
+                    any_process: v.flag("any_process"),
+                    allowed_namespaces: v.list("allowed_namespaces"),
                 }),
             }),
             ..Department::default()
@@ -316,6 +318,8 @@ pub(crate) fn values(object: &Object) -> (Kind, Values) {
                 ("max_token_ttl", count(policy.max_token_ttl)),
                 ("max_changes_per_hour", count(policy.max_changes_per_hour)),
                 ("allows_downstream", Value::Flag(policy.allows_downstream)),
+                ("any_process", Value::Flag(policy.any_process)),
+                ("allowed_namespaces", Value::List(policy.allowed_namespaces)),
             ];
             (Kind::Department, all)
         }

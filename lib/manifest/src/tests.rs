@@ -29,6 +29,9 @@ departments:
     max_token_ttl: 1h
     max_changes_per_hour: 9
     allows_downstream: true
+    any_process: true
+    allowed_namespaces:
+      - pay
 
 federations:
   - trust_domain: other.org

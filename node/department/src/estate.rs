@@ -56,6 +56,11 @@ pub fn department_of(directory: &Directory, path: &str) -> Option<Department> {
         .min(above.max_signatures_per_second);
     let policy = limits.policy.get_or_insert_default();
     policy.allows_downstream &= own.may_add_cas();
+    if !own.is_isolated() {
+        policy
+            .allowed_namespaces
+            .retain(|name| own.has_namespace(name));
+    }
     let token_ttls = [policy.max_token_ttl, own.policy().max_token_ttl];
     policy.max_token_ttl = token_ttls
         .into_iter()

@@ -12,7 +12,8 @@
 //! | [`estate`] | what a parent sends to a downstream cluster, and what that cluster records of it |
 //! | [`follow`] | the downstream cluster's side of that stream |
 //! | [`health`] | reports about the health of downstream clusters |
-//! | [`warnings`] | set-ups in which one department can harm another |
+//! | [`separation`] | which writes of administrators would let one team reach another |
+//! | [`warnings`] | set-ups that are allowed, but may not work as expected |
 //! | [`observe`] | metrics and conditions |
 //!
 //! `raft-store` decides what a caller may change, and `issuance` what may be signed.
@@ -40,6 +41,7 @@ mod reach;
 pub mod record;
 pub mod returns;
 pub mod roots;
+pub mod separation;
 pub mod sight;
 mod succession;
 pub mod warnings;

@@ -68,7 +68,7 @@ fn promotions(directory: &Directory) -> Vec<(String, String)> {
         .filter_map(|entry| {
             Some((
                 entry.id.to_string(),
-                crate::warnings::promotion(directory, entry)?,
+                crate::separation::shared_rights(directory, entry)?,
             ))
         })
         .collect()

@@ -1,13 +1,16 @@
-//! Reports the entries that reach other teams' hosts through one of their department's IDs.
+//! Reports the entries and swarms by which one team reaches another.
 //!
-//! Editors cannot create them. But an entry may be older than that rule, or its parent may get another host later.
+//! Editors cannot create them. But they may be older than a rule or a limit, or an administrator may have forced them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chancery_cluster::state_handle::StateHandle;
-use chancery_conditions::catalogue::departments::ENTRY_REACHES_OTHER_HOSTS;
+use chancery_conditions::catalogue::departments::{
+    DEPARTMENT_UNCONFINED, ENTRY_REACHES_OTHER_HOSTS, ID_NAMES_OTHER_NAMESPACE,
+};
 use chancery_raft_store::Directory;
+use chancery_raft_store::command::{Breach, Rule};
 use chancery_raft_store::reach::ReachSearch;
 use tokio::time::Instant;
 
@@ -17,18 +20,20 @@ const CHUNK: usize = 4_096;
 const PAUSE_FACTOR: u32 = 200;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// Objects that one condition names.
+const NAMED_MAX: usize = 10;
 
-/// Keeps the condition current. Never returns.
+/// Keeps the conditions current. Never returns.
 pub(crate) async fn run(state: &StateHandle) {
     loop {
         let mut scan = Scan::default();
+        scan.read_departments(&state.local());
         while scan.advance(&state.local()) {
             tokio::task::yield_now().await;
         }
-        ENTRY_REACHES_OTHER_HOSTS.replace(scan.found.into_iter().map(|(name, (first, count))| {
-            let cause = format!("{first} (entries of this kind in the department: {count})");
-            (name, cause)
-        }));
+        ENTRY_REACHES_OTHER_HOSTS.replace(scan.other_hosts.causes());
+        DEPARTMENT_UNCONFINED.replace(scan.unconfined.causes());
+        ID_NAMES_OTHER_NAMESPACE.replace(scan.other_namespaces.causes());
         tokio::time::sleep((scan.took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }
@@ -37,16 +42,48 @@ pub(crate) async fn run(state: &StateHandle) {
 struct Scan {
     /// Sequence of the last entry that was read.
     after: u64,
-    /// By department: what is wrong with the first entry, and the number of entries.
-    found: BTreeMap<String, (String, usize)>,
+    other_hosts: Findings,
+    unconfined: Findings,
+    other_namespaces: Findings,
     took: Duration,
 }
 
+/// By department.
+#[derive(Default)]
+struct Findings(BTreeMap<String, Finding>);
+
+#[derive(Default)]
+struct Finding {
+    /// What is wrong with the department, or with its first object.
+    problem: String,
+    /// The first objects.
+    names: Vec<String>,
+    count: usize,
+}
+
 impl Scan {
+    fn read_departments(&mut self, directory: &Directory) {
+        let departments = directory.departments();
+        for department in departments.all() {
+            if department.unconfined_parents().next().is_some() {
+                // The parent is not named, because it may contain an unused join token.
+                let name = &department.name;
+                self.unconfined.0.entry(name.clone()).or_default().problem =
+                    format!("department {name} has an allowed parent without a required selector");
+            }
+        }
+        for swarm in directory.swarms().all() {
+            let of_prefix = departments.of_path(&swarm.prefix);
+            let mut all = of_prefix.into_iter().chain(departments.own());
+            let checked = all.try_for_each(|d| d.check_namespaces_below(&swarm.prefix));
+            self.other_namespaces.note("swarm", &swarm.name, checked);
+        }
+    }
+
     /// Reads the next entries. Returns whether there may be more.
     fn advance(&mut self, directory: &Directory) -> bool {
         let departments = directory.departments();
-        if departments.all().next().is_none() {
+        if departments.all().next().is_none() && departments.own().is_none() {
             return false;
         }
         let began = Instant::now();
@@ -54,15 +91,16 @@ impl Scan {
         let mut search = ReachSearch::default();
         for entry in directory.entries_after(before).take(CHUNK) {
             self.after = entry.sequence;
-            if let Some(department) = departments.of_path(&entry.parent_path)
-                && department.contains(&entry.spiffe_path)
-                && let Err(breach) = search.check(directory, entry)
-            {
-                let (_, count) = self
-                    .found
-                    .entry(department.name.clone())
-                    .or_insert_with(|| (format!("entry {}: {breach}", entry.id), 0));
-                *count += 1;
+            let of_path = departments.of_path(&entry.spiffe_path);
+            let mut all = of_path.into_iter().chain(departments.own());
+            let namespaces = all.try_for_each(|d| d.check_namespaces(&entry.spiffe_path));
+            self.other_namespaces.note("entry", &entry.id, namespaces);
+            // The entry of a join token names a host, and matches no process.
+            if of_path.is_some() && !entry.is_join_token_alias(&directory.cluster().trust_domain) {
+                let reach = search.check(directory, entry);
+                self.other_hosts.note("entry", &entry.id, reach);
+                let confined = search.check_confined(directory, entry);
+                self.unconfined.note("entry", &entry.id, confined);
             }
             if search.is_long() {
                 break;
@@ -70,5 +108,89 @@ impl Scan {
         }
         self.took += began.elapsed();
         self.after != before
+    }
+}
+
+impl Findings {
+    fn note(&mut self, kind: &str, name: &str, checked: Result<(), Breach>) {
+        let Err(breach) = checked else {
+            return;
+        };
+        let finding = self.0.entry(breach.department.clone()).or_default();
+        if finding.problem.is_empty() {
+            finding.problem = match breach.rule() {
+                Rule::Namespace => format!(
+                    "{} of department {} passes Istio's authorization policies for the namespace {}",
+                    breach.value, breach.department, breach.limit
+                ),
+                _ => breach.to_string(),
+            };
+        }
+        finding.count += 1;
+        if finding.names.len() < NAMED_MAX {
+            finding.names.push(format!("{kind} {name}"));
+        }
+    }
+
+    /// The cause for each department.
+    fn causes(self) -> impl Iterator<Item = (String, String)> {
+        self.0.into_iter().map(|(department, finding)| {
+            let cause = match finding.count {
+                0 => finding.problem,
+                count => format!(
+                    "{} ({count} in all: {})",
+                    finding.problem,
+                    finding.names.join(", ")
+                ),
+            };
+            (department, cause)
+        })
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use chancery_raft_store::model::{Department, Entry};
+    use chancery_raft_store::view::Table;
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn scan_department_of_an_older_release_names_its_entries() {
+        let mut department = Department {
+            name: "pay".into(),
+            prefix: "/pay".into(),
+            ..Department::default()
+        };
+        department.limits.allowed_parents = vec!["/hosts".into()];
+        let mut directory = Directory::default();
+        let (key, row) = (Table::Departments.key(b"pay"), department.encode_to_vec());
+        directory.absorb_row(&key, Some(&row)).unwrap();
+        for (sequence, id, parent, path) in [
+            (1, "direct", "/hosts/1", "/pay/web"),
+            (2, "indirect", "/pay/web", "/pay/db"),
+            (3, "mesh", "/pay/host", "/pay/ns/prod/sa/web"),
+        ] {
+            let entry = Entry {
+                id: id.into(),
+                sequence,
+                parent_path: parent.into(),
+                spiffe_path: path.into(),
+                ..Entry::default()
+            };
+            let key = Table::Entries.key(id.as_bytes());
+            directory
+                .absorb_row(&key, Some(&entry.encode_to_vec()))
+                .unwrap();
+        }
+        let mut scan = Scan::default();
+        scan.read_departments(&directory);
+        while scan.advance(&directory) {}
+        let text = |found: Findings| String::from_iter(found.causes().map(|(_, cause)| cause));
+        assert!(text(scan.unconfined).ends_with("(2 in all: entry direct, entry indirect)"));
+        assert!(text(scan.other_namespaces).ends_with("prod (1 in all: entry mesh)"));
+        assert_eq!(text(scan.other_hosts), "");
     }
 }

@@ -113,7 +113,16 @@ fn policy(trust_domain: &TrustDomain, message: api::Policy) -> Result<Policy, St
         max_token_ttl: message.max_token_ttl,
         max_changes_per_hour: message.max_changes_per_hour,
         allows_downstream: message.allows_downstream,
+        any_process: message.any_process,
+        allowed_namespaces: list("allowed namespace", &message.allowed_namespaces, namespace)?,
     })
+}
+
+fn namespace(text: &str) -> Result<String, String> {
+    let is_valid = text == Policy::ANY_NAMESPACE || check_name(text).is_ok();
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "it must be the name of a Kubernetes namespace, or *".to_owned())
 }
 
 fn selector(text: &str) -> Result<String, String> {
@@ -155,6 +164,8 @@ pub fn message(department: &Department) -> api::Department {
                 max_token_ttl: policy.max_token_ttl,
                 max_changes_per_hour: policy.max_changes_per_hour,
                 allows_downstream: policy.allows_downstream,
+                any_process: policy.any_process,
+                allowed_namespaces: policy.allowed_namespaces,
             }),
         }),
         suspended: department.suspended,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use aws_lc_rs::hmac;
 use chancery_api::chancery::audit::v1 as audit;
+use chancery_audit_log::Timestamp;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::Directory;
 use chancery_raft_store::apply::token_of_agent;
@@ -51,6 +52,11 @@ impl Sight {
     /// Whether the caller sees everything.
     pub fn is_whole(&self) -> bool {
         self.departments.is_none()
+    }
+
+    /// Whether the caller administers the whole cluster.
+    pub fn is_administrator(&self) -> bool {
+        !self.hides_tokens
     }
 
     /// Whether it sees the objects of this department, or of none if the name is empty.
@@ -229,26 +235,33 @@ impl Sight {
     }
 
     /// Whether the caller may see an audit event: a change of its own objects, a credential of its own
-    /// IDs, or a refusal of one of its own calls.
+    /// IDs, or a refusal of one of its own calls. Events from before a department's creation may be those of
+    /// another team, which had its name or prefix.
     pub fn has_event(&self, root: &str, caller: &str, json: &str) -> bool {
         if self.is_whole() {
             return true;
         }
         let event: Value = serde_json::from_str(json).unwrap_or_default();
+        // The leader's clock has also dated the department.
+        let time = event["committed_at"].as_str().or(event["time"].as_str());
+        let Some(time) = time.and_then(Timestamp::parse) else {
+            return false;
+        };
+        let existed = |department: &Department| department.created_unix_us() <= time.micros();
         let is_own = |value: &Value| {
             let text = |field| value.get(field).and_then(Value::as_str);
             match (
                 text("department"),
                 text("spiffe_id").or(text("prefix")).or(text("id")),
             ) {
-                (Some(name), _) => self.has_department(name),
+                (Some(name), _) => self.has(|d| d.name == name && existed(d)),
                 (None, id) => id
                     .and_then(|id| id.strip_prefix(root))
-                    .is_some_and(|path| self.has_path(path)),
+                    .is_some_and(|path| self.has(|d| d.contains(path) && existed(d))),
             }
         };
         match event["event"].as_str() {
-            Some("call_refused") => event["actor"] == caller,
+            Some("call_refused") => event["actor"] == caller && self.has(existed),
             // An entry may have moved from one department to another.
             _ if event.get("object").is_some() => {
                 let values = [&event["before"], &event["after"]];
@@ -296,6 +309,8 @@ mod tests {
             name: name.into(),
             prefix: format!("/{name}"),
             page_key: name.into(),
+            created_at: 1,
+            created_at_millis: 500,
             ..Department::default()
         };
         Sight {
@@ -304,10 +319,26 @@ mod tests {
         }
     }
 
+    fn sees_at(time: &str, mut event: Value) -> bool {
+        event["time"] = time.into();
+        of("a").has_event("spiffe://td", "user:corp:alice", &event.to_string())
+    }
+
+    #[test]
+    fn has_event_from_before_the_department_is_false() {
+        for event in [
+            json!({"object": "role_binding", "after": {"department": "a"}}),
+            json!({"event": "workload_x509_svid", "id": "spiffe://td/a"}),
+            json!({"event": "call_refused", "actor": "user:corp:alice"}),
+        ] {
+            assert!(!sees_at("1970-01-01T00:00:01.499999Z", event.clone()));
+            assert!(sees_at("1970-01-01T00:00:01.500000Z", event));
+        }
+    }
+
     #[test]
     fn has_event_of_other_department_is_false() {
-        let sees =
-            |event: Value| of("a").has_event("spiffe://td", "user:corp:alice", &event.to_string());
+        let sees = |event| sees_at("1970-01-01T00:00:01.500000Z", event);
         let entry = |path: &str| json!({"spiffe_id": format!("spiffe://td{path}")});
         assert!(sees(
             json!({"object": "entry", "before": null, "after": entry("/a/x")})

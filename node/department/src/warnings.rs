@@ -1,11 +1,9 @@
-//! Set-ups that are allowed, but cannot work or let one department harm another.
+//! Set-ups that are allowed, but may not work as expected.
 
-use chancery_identity::swarm::is_within;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Department, Entry};
 
-/// Entries that one warning names.
-const NAMED_MAX: usize = 3;
+use crate::separation::ids;
 
 /// Warnings for a department as it is to be.
 pub fn of_department<'a>(
@@ -15,11 +13,6 @@ pub fn of_department<'a>(
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     for other in others.filter(|other| other.name != department.name) {
-        warnings.extend(
-            [unguarded(department, other), unguarded(other, department)]
-                .into_iter()
-                .flatten(),
-        );
         let mut agents = department.policy().agents.iter();
         warnings.extend(
             agents
@@ -52,77 +45,9 @@ pub fn of_department<'a>(
     warnings
 }
 
-/// Whether `one` can match the processes of `other` on hosts that both use.
-fn unguarded(one: &Department, other: &Department) -> Option<String> {
-    let theirs = || {
-        other
-            .limits
-            .allowed_parents
-            .iter()
-            .chain(&other.policy().agents)
-    };
-    let shared = one
-        .limits
-        .allowed_parents
-        .iter()
-        .filter(|path| theirs().any(|their| is_within(path, their)))
-        .chain(theirs().filter(|their| one.shares(their)))
-        .find(|path| one.required_below(path).is_empty())?;
-    let (name, other) = (&one.name, &other.name);
-    Some(format!(
-        "departments {name} and {other} share the hosts of {shared}, so {name} can replace the identities of {other}'s \
-         processes; prevent that with `chancery department update {name} -requireSelector`"
-    ))
-}
-
 /// The most important warning for an entry.
 pub fn of_entry(directory: &Directory, entry: &Entry) -> Option<String> {
-    of_rights(directory, entry)
-        .or_else(|| of_entries_below(directory, entry))
-        .or_else(|| of_chain(directory, entry))
-        .or_else(|| of_namespace(directory, entry))
-}
-
-/// For an entry that brings entries, which editors may have created, to a host that is not their department's.
-fn of_entries_below(directory: &Directory, entry: &Entry) -> Option<String> {
-    let path = &entry.spiffe_path;
-    let department = directory.departments().of_path(path)?;
-    let below = ids(directory
-        .entries_of_parent_after(path, 0)
-        .filter(|child| department.contains(&child.spiffe_path))
-        .map(|child| &**child))?;
-    directory.is_on_foreign_host(department, entry).then(|| {
-        format!(
-            "department {} may not use this host, but the host also receives its entries below {path}: {below}",
-            department.name
-        )
-    })
-}
-
-/// For an ID of a department that Istio takes for one of a Kubernetes namespace.
-fn of_namespace(directory: &Directory, entry: &Entry) -> Option<String> {
-    let (departments, path) = (directory.departments(), &entry.spiffe_path);
-    // The cluster's own department comes first: the prefixes below it are that department's choice.
-    let own = departments.own().filter(|own| own.contains(path));
-    let department = own.or_else(|| departments.of_path(path))?;
-    let namespace = inner_namespace(path, &department.prefix)?;
-    Some(format!(
-        "{path} belongs to department {}, but passes Istio's authorization policies for the namespace {namespace}; \
-         if you use Istio, leave /ns/ out of this ID, and name exact principals in the policies",
-        department.name
-    ))
-}
-
-/// The first name after `prefix` for which the path matches Istio's pattern `.*/ns/NAME/.*`. A path
-/// that begins with `/ns/NAME` really is in that namespace.
-fn inner_namespace<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
-    path.match_indices("/ns").find_map(|(at, marker)| {
-        let rest = path[at + marker.len()..].strip_prefix('/')?;
-        let is_chosen = at > 0 && path.len() - rest.len() > prefix.len();
-        rest.split_once('/')
-            .filter(|_| is_chosen)
-            .map(|(name, _)| name)
-    })
+    of_rights(directory, entry).or_else(|| of_chain(directory, entry))
 }
 
 /// For an entry that the upstream CA does not allow.
@@ -149,65 +74,12 @@ fn of_chain(directory: &Directory, entry: &Entry) -> Option<String> {
 
 /// For an entry that gives rights in the whole cluster to an ID that editors can register.
 fn of_rights(directory: &Directory, entry: &Entry) -> Option<String> {
-    promotion(directory, entry).or_else(|| {
-        let department = directory.departments().of_path(&entry.spiffe_path).filter(|_| entry.admin)?;
-        Some(format!(
+    let department = directory.departments().of_path(&entry.spiffe_path);
+    department.filter(|_| entry.admin).map(|department| {
+        format!(
             "the editors of department {} could register {}, so they may hold an SVID that now administers the \
              cluster; prefer an ID outside all departments",
             department.name, entry.spiffe_path
-        ))
+        )
     })
-}
-
-/// Which other entries get the rights of this one, if they may be those of a department's editors.
-pub fn promotion(directory: &Directory, entry: &Entry) -> Option<String> {
-    let flag = [(entry.admin, "admin"), (entry.downstream, "downstream")]
-        .into_iter()
-        .find(|(is_set, _)| *is_set)?
-        .1;
-    let (departments, path) = (directory.departments(), &entry.spiffe_path);
-    let department = departments.of_path(path).or(departments.own())?;
-    let others = directory
-        .entries_named(path)
-        .filter(|other| !other.admin && !other.downstream && other.id != entry.id);
-    Some(format!(
-        "{path} has `{flag}`, and so have the processes of these entries of department {}: {}",
-        department.name,
-        ids(others.map(|other| &**other))?
-    ))
-}
-
-fn ids<'a>(entries: impl Iterator<Item = &'a Entry>) -> Option<String> {
-    let mut ids: Vec<_> = entries
-        .take(NAMED_MAX + 1)
-        .map(|entry| entry.id.as_str())
-        .collect();
-    if let Some(more) = ids.get_mut(NAMED_MAX) {
-        *more = "and more";
-    }
-    (!ids.is_empty()).then(|| ids.join(", "))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::inner_namespace;
-
-    #[test]
-    fn inner_namespace_is_one_that_the_department_chose() {
-        for (prefix, rest, namespace) in [
-            ("/pay", "/ns/prod/sa/web", Some("prod")),
-            ("/pay", "/a/ns/prod/b", Some("prod")),
-            ("/pay/ns", "/prod/sa/web", Some("prod")),
-            ("/ns/pay", "/ns/prod/sa/web", Some("prod")),
-            ("/ns/ns", "/prod/sa/web", Some("prod")),
-            ("/ns/pay", "/sa/web", None),
-            ("/ns", "/prod/sa/web", None),
-            ("/eu/ns/pay", "/sa/web", None),
-            ("/pay", "/ns/prod", None),
-            ("/pay", "/dns/prod/nsx/a/b", None),
-        ] {
-            let path = format!("{prefix}{rest}");
-            assert_eq!(inner_namespace(&path, prefix), namespace, "{path}");
-        }
-    }
 }

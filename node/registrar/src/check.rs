@@ -20,7 +20,7 @@ use crate::Settings;
 use crate::custom::with_earlier_spec;
 use crate::departments::check_enforced;
 use crate::entry::id_of;
-use crate::model::{Model, Outcome};
+use crate::model::{Declared, Model, Outcome};
 use crate::objects::{self, Key, Kind, Labels};
 
 /// The result of [`check_pod`].
@@ -172,7 +172,7 @@ impl Check<'_> {
         let parents: Vec<_> = self
             .model
             .declared_ids()
-            .filter_map(|id| Some(&*self.model.declared(id)?.1.parent_path))
+            .filter_map(|id| Some(&*self.model.declared(id)?.entry.parent_path))
             .collect();
         let agents = self.directory.agents_after(0).filter(|agent| {
             let has = |value: &String| {
@@ -248,8 +248,13 @@ impl Check<'_> {
     }
 
     fn explain_missing(&self, id: &str) -> String {
-        let check = |entry| check_enforced(self.directory, &self.model.settings, entry).err();
-        match self.model.declared(id).and_then(|(_, entry)| check(entry)) {
+        let check = |declared: &Declared| {
+            let Declared {
+                entry, is_exempt, ..
+            } = declared;
+            check_enforced(self.directory, &self.model.settings, entry, *is_exempt).err()
+        };
+        match self.model.declared(id).and_then(check) {
             Some(breach) => format!("selects the pod, but its entry is refused: {breach}"),
             None => {
                 "selects the pod, but its entry does not exist yet; see the leader's log".into()

@@ -1,4 +1,4 @@
-//! Compares declared entries with the limits of their departments.
+//! Compares declared entries with the limits of their departments, and with the rights that resources may give.
 
 use std::collections::BTreeSet;
 
@@ -6,16 +6,109 @@ use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Breach, Rule};
 use chancery_raft_store::directory::SERVER_PATH;
 use chancery_raft_store::model::{Agent, Entry};
+use chancery_raft_store::reach::ReachSearch;
 use chancery_raft_store::standing::IdRights;
 
 use crate::Settings;
 use crate::entry::{is_owned, without_token};
+use crate::settings::Enforcement;
+
+/// What becomes of a declared entry that breaks a rule.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Verdict {
+    Refused(Breach),
+    /// It is written, because its resource is [exempt](crate::custom).
+    Exempt(Breach),
+    /// It is written, because `enforce_departments` is off.
+    Tolerated(Breach),
+}
+
+impl Verdict {
+    pub(crate) fn breach(&self) -> &Breach {
+        let (Self::Refused(breach) | Self::Exempt(breach) | Self::Tolerated(breach)) = self;
+        breach
+    }
+}
+
+/// `None` if the entry breaks no rule. `created` are about to be written before it.
+pub(crate) fn judge(
+    directory: &Directory,
+    settings: &Settings,
+    entry: &Entry,
+    is_exempt: bool,
+    created: &[Entry],
+) -> Option<Verdict> {
+    let verdict = |enforcement: Enforcement, checked: Result<(), Breach>| {
+        let breach = checked.err()?;
+        Some(match enforcement {
+            Enforcement::None => Verdict::Tolerated(breach),
+            Enforcement::NewResources if is_exempt => Verdict::Exempt(breach),
+            Enforcement::NewResources | Enforcement::All => Verdict::Refused(breach),
+        })
+    };
+    // Older releases did not separate teams in these ways, not even with `enforce_departments`.
+    let separation = match settings.enforcement {
+        Enforcement::All => Enforcement::NewResources,
+        other => other,
+    };
+    let cluster = &settings.name;
+    let flags = check_flags(directory, settings, entry);
+    let verdicts = [
+        verdict(Enforcement::All, check_below(directory, cluster, entry)),
+        verdict(Enforcement::NewResources, check_privileged(settings, entry)),
+        verdict(
+            settings.enforcement,
+            flags.and_then(|()| check(directory, cluster, entry, created)),
+        ),
+        verdict(separation, check_other_teams(directory, entry)),
+    ];
+    verdicts
+        .into_iter()
+        .flatten()
+        .min_by_key(|verdict| match verdict {
+            Verdict::Refused(_) => 0,
+            Verdict::Exempt(_) => 1,
+            Verdict::Tolerated(_) => 2,
+        })
+}
+
+/// Checks that the configuration lists the ID of an entry with `admin` or `downstream`.
+pub(crate) fn check_privileged(settings: &Settings, entry: &Entry) -> Result<(), Breach> {
+    let path = entry.spiffe_path.as_str();
+    match (entry.admin || entry.downstream) && !settings.privileged_paths.contains(path) {
+        true => Err(Breach::new(Rule::ResourceFlag, "", path, "")),
+        false => Ok(()),
+    }
+}
+
+/// In a department, `admin` and `downstream` also break the limits, unless the configuration lists the ID.
+fn check_flags(directory: &Directory, settings: &Settings, entry: &Entry) -> Result<(), Breach> {
+    let flag = if entry.admin { "admin" } else { "downstream" };
+    match directory.departments().of_path(&entry.spiffe_path) {
+        Some(department) if check_privileged(settings, entry).is_err() => {
+            Err(Breach::new(Rule::Flag, &department.name, flag, ""))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that the entry can neither pass for another team's namespace nor match its processes.
+fn check_other_teams(directory: &Directory, entry: &Entry) -> Result<(), Breach> {
+    let (departments, path) = (directory.departments(), &entry.spiffe_path);
+    let mut all = departments
+        .of_path(path)
+        .into_iter()
+        .chain(departments.own());
+    all.try_for_each(|department| department.check_namespaces(path))?;
+    ReachSearch::default().check_confined(directory, entry)
+}
 
 /// Checks a pod's entry against the limits that the writer, or the registry of a department's own cluster, enforces.
 pub(crate) fn check_enforced(
     directory: &Directory,
     settings: &Settings,
     entry: &Entry,
+    is_exempt: bool,
 ) -> Result<(), Breach> {
     if let Some(own) = directory.departments().own() {
         if !own.may_issue_entry(entry) {
@@ -24,15 +117,14 @@ pub(crate) fn check_enforced(
         }
         own.check_values(entry)?;
     }
-    check_below(directory, &settings.name, entry)?;
-    match settings.enforces_departments {
-        true => check(directory, &settings.name, entry, &[]),
-        false => Ok(()),
+    match judge(directory, settings, entry, is_exempt, &[]) {
+        Some(Verdict::Refused(breach)) => Err(breach),
+        _ => Ok(()),
     }
 }
 
 /// `created` are about to be written before it.
-pub(crate) fn check(
+fn check(
     directory: &Directory,
     cluster: &str,
     entry: &Entry,
@@ -42,14 +134,6 @@ pub(crate) fn check(
         return Ok(());
     };
     let (name, parent) = (&department.name, &entry.parent_path);
-    if entry.admin || entry.downstream {
-        return Err(Breach::new(
-            Rule::Flag,
-            name,
-            if entry.admin { "admin" } else { "downstream" },
-            "",
-        ));
-    }
     if parent == SERVER_PATH {
         return Err(Breach::new(Rule::NodeAlias, name, "", ""));
     }
@@ -99,11 +183,7 @@ pub(crate) fn check(
 
 /// Checks the entries that a host would receive through this one. An editor may have created them before their parent
 /// existed: without the required selector, or although the department may not use the host.
-pub(crate) fn check_below(
-    directory: &Directory,
-    cluster: &str,
-    entry: &Entry,
-) -> Result<(), Breach> {
+fn check_below(directory: &Directory, cluster: &str, entry: &Entry) -> Result<(), Breach> {
     let Some(department) = directory.departments().of_path(&entry.spiffe_path) else {
         return Ok(());
     };
@@ -154,9 +234,11 @@ fn below<'a>(directory: &'a Directory, entry: &'a Entry) -> Vec<&'a Entry> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use chancery_identity::id::TrustDomain;
     use chancery_raft_store::model::{Department, Selector};
     use chancery_raft_store::view::Table;
     use prost::Message as _;
+    use serde_json::json;
 
     use super::*;
 
@@ -203,6 +285,46 @@ mod tests {
             }]
             .into(),
             ..Entry::default()
+        }
+    }
+
+    #[test]
+    fn judge_by_default_refuses_new_resources_and_reports_exempt_ones() {
+        let domain = TrustDomain::parse("example.org").unwrap();
+        let with = |path: &str, admin| Entry {
+            spiffe_path: path.into(),
+            admin,
+            ..entry("/nodes/1", "ns:a")
+        };
+        let (foreign, mesh) = (entry("/other", "ns:a"), with("/a/ns/prod/web", false));
+        let (admin, listed) = (with("/tool", true), with("/a/listed", true));
+        // For a new resource, and for an exempt one.
+        for (enforce, entry, expected) in [
+            (None, &foreign, ["refused", "exempt"]),
+            (Some(true), &foreign, ["refused", "refused"]),
+            (Some(false), &foreign, ["tolerated", "tolerated"]),
+            (None, &mesh, ["refused", "exempt"]),
+            (Some(true), &mesh, ["refused", "exempt"]),
+            (None, &with("/a/ns/a2/web", false), ["allowed", "allowed"]),
+            (None, &admin, ["refused", "exempt"]),
+            (Some(false), &admin, ["refused", "exempt"]),
+            (Some(true), &with("/a/tool", true), ["refused", "refused"]),
+            (None, &listed, ["allowed", "allowed"]),
+        ] {
+            let raw = json!({"enforce_departments": enforce, "privileged_ids": ["spiffe://example.org/a/listed"]});
+            let settings = Settings::new(serde_json::from_value(raw).unwrap(), &domain).unwrap();
+            let verdict = |is_exempt| match judge(&directory(&[]), &settings, entry, is_exempt, &[])
+            {
+                Some(Verdict::Refused(_)) => "refused",
+                Some(Verdict::Exempt(_)) => "exempt",
+                Some(Verdict::Tolerated(_)) => "tolerated",
+                None => "allowed",
+            };
+            assert_eq!(
+                [false, true].map(verdict),
+                expected,
+                "{enforce:?} {entry:?}"
+            );
         }
     }
 

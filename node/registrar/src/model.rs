@@ -19,8 +19,11 @@ use crate::custom::Custom;
 use crate::departments::{check_enforced, narrowed};
 use crate::objects::{self, EndpointSlice, Key, Kind, Labels, Origin, Pod};
 use crate::rule::Rule;
+use crate::settings::Owner;
 use crate::trust_domain::{self, Partner};
 use crate::{RawSettings, Settings, entry, static_entry};
+
+const OTHER_CLASS: &str = "className: is not the registrar's class_name";
 
 pub(crate) struct Model {
     pub(crate) settings: Settings,
@@ -40,7 +43,9 @@ pub(crate) struct Model {
     /// Rules that were refused for the last pod. Its replacement needs the earlier spec too.
     refused_rules: BTreeSet<Arc<Origin>>,
     /// By entry ID, sorted by origin. The first one applies and masks the others.
-    declared: BTreeMap<String, Vec<(Arc<Origin>, Entry)>>,
+    declared: BTreeMap<String, Vec<Declared>>,
+    /// Resources that were given another class, and whose last spec applies until [`Self::drop_leaving`].
+    pub(crate) leaving: BTreeSet<(Kind, Key)>,
     /// Names of nodes with their pods.
     pods_by_node: BTreeSet<(String, Key)>,
     pub(crate) changed_pods: BTreeSet<Key>,
@@ -49,6 +54,14 @@ pub(crate) struct Model {
     pub(crate) have_partners_changed: bool,
     /// The UIDs of Nodes by their names, if the writer has not seen them yet.
     pub(crate) new_nodes: BTreeMap<String, String>,
+}
+
+/// An entry, and the resource that declares it.
+pub(crate) struct Declared {
+    pub(crate) origin: Arc<Origin>,
+    pub(crate) entry: Entry,
+    /// Its spec is [exempt](crate::custom).
+    pub(crate) is_exempt: bool,
 }
 
 /// The result of a rule for a pod that it selects.
@@ -82,6 +95,7 @@ impl Model {
             refused_pods: BTreeMap::new(),
             refused_rules: BTreeSet::new(),
             declared: BTreeMap::new(),
+            leaving: BTreeSet::new(),
             pods_by_node: BTreeSet::new(),
             changed_pods: BTreeSet::new(),
             changed_entries: BTreeSet::new(),
@@ -92,8 +106,11 @@ impl Model {
 
     /// Records the state of an object; `None` if it was deleted.
     pub(crate) fn set(&mut self, kind: Kind, key: &Key, object: Option<&DynamicObject>) {
-        // A custom resource of another class counts as deleted.
-        let own = object.filter(|object| self.settings.handles_class(objects::class_name(object)));
+        let own = self.own(kind, key, object);
+        let error = self
+            .leaving
+            .contains(&(kind, key.clone()))
+            .then_some(OTHER_CLASS);
         match kind {
             Kind::Namespace => {
                 if replace(&mut self.namespaces, key, object.map(objects::labels)) {
@@ -120,23 +137,55 @@ impl Model {
             Kind::EndpointSlice => self.set_slice(key, object.and_then(EndpointSlice::of)),
             Kind::ClusterSpiffeId => {
                 let known = self.rules.get(key);
-                let rule = own.map(|own| Custom::new(kind, own, known, Rule::parse));
+                let rule = own.map(|own| Custom::new(kind, own, known, error, Rule::parse));
                 self.set_rule(key, rule);
             }
             Kind::ClusterStaticEntry => {
                 let parse = |spec: &Value| static_entry::parse(&self.settings, spec);
                 let known = self.static_entries.get(key);
-                let mut entry = own.map(|own| Custom::new(kind, own, known, parse));
+                let mut entry = own.map(|own| Custom::new(kind, own, known, error, parse));
                 entry.iter_mut().for_each(Custom::accept);
                 self.set_static_entry(key, entry);
             }
             Kind::ClusterFederatedTrustDomain => {
                 let parse = |spec: &Value| trust_domain::parse(&self.settings, spec);
                 let known = self.partners.get(key);
-                let mut partner = own.map(|own| Custom::new(kind, own, known, parse));
+                let mut partner = own.map(|own| Custom::new(kind, own, known, error, parse));
                 partner.iter_mut().for_each(Custom::accept);
                 self.have_partners_changed |= replace(&mut self.partners, key, partner);
             }
+        }
+    }
+
+    /// The object, if it is a custom resource that applies. A new class often reaches the resources before the
+    /// servers, so a resource that gets another class keeps its entries for a while.
+    fn own<'a>(
+        &mut self,
+        kind: Kind,
+        key: &Key,
+        object: Option<&'a DynamicObject>,
+    ) -> Option<&'a DynamicObject> {
+        let known = match kind {
+            Kind::ClusterSpiffeId => self.rules.get(key).map(|c| &c.origin),
+            Kind::ClusterStaticEntry => self.static_entries.get(key).map(|c| &c.origin),
+            Kind::ClusterFederatedTrustDomain => self.partners.get(key).map(|c| &c.origin),
+            Kind::Namespace | Kind::Node | Kind::Pod | Kind::EndpointSlice => return None,
+        };
+        self.leaving.remove(&(kind, key.clone()));
+        object.filter(|object| match self.settings.owner_of(object) {
+            Owner::This => true,
+            Owner::OtherClass if known.is_some_and(|known| **known == Origin::of(kind, object)) => {
+                self.leaving.insert((kind, key.clone()));
+                true
+            }
+            Owner::OtherClass | Owner::Nobody => false,
+        })
+    }
+
+    /// Forgets the resources that were given another class.
+    pub(crate) fn drop_leaving(&mut self) {
+        for (kind, key) in std::mem::take(&mut self.leaving) {
+            self.set(kind, &key, None);
         }
     }
 
@@ -195,10 +244,13 @@ impl Model {
                 pods.remove(&key);
             }
             for (origin, result) in self.apply_rules(&key, directory) {
+                let custom = self.rules.get(&Key::new("", &origin.name));
+                let is_exempt = custom.is_some_and(Custom::is_exempt);
+                let is_earlier_exempt = custom.is_some_and(Custom::is_earlier_exempt);
                 let outcome = match result {
                     Some(Ok((entry, None))) => {
                         self.refused_rules.remove(&origin);
-                        Outcome::Declared(self.declare(&origin, entry))
+                        Outcome::Declared(self.declare(&origin, entry, is_exempt))
                     }
                     Some(Ok((entry, Some((error, limit))))) => {
                         if let Some(limit) = limit {
@@ -207,7 +259,7 @@ impl Model {
                             self.refused_rules.insert(Arc::clone(&origin));
                         }
                         *self.kept.entry(Arc::clone(&origin)).or_default() += 1;
-                        let id = self.declare(&origin, entry);
+                        let id = self.declare(&origin, entry, is_earlier_exempt);
                         Outcome::Kept { id, error }
                     }
                     Some(Err(error)) => Outcome::Failed(error),
@@ -221,8 +273,8 @@ impl Model {
         }
     }
 
-    /// The entry that should have this ID, and the resource that declares it.
-    pub(crate) fn declared(&self, id: &str) -> Option<&(Arc<Origin>, Entry)> {
+    /// The entry that should have this ID.
+    pub(crate) fn declared(&self, id: &str) -> Option<&Declared> {
         self.declared.get(id)?.first()
     }
 
@@ -278,8 +330,8 @@ impl Model {
         };
         let mut has_entry = false;
         // A full quota is no fault of the spec, and a pod's author could fill it to keep an earlier ID.
-        let refusal = |entry: &Entry| {
-            let breach = check_enforced(directory, &self.settings, entry).err();
+        let refusal = |entry: &Entry, is_exempt: bool| {
+            let breach = check_enforced(directory, &self.settings, entry, is_exempt).err();
             breach.filter(|breach| breach.rule() != Limit::Entries)
         };
         let render_or_keep = |custom: &Custom<Rule>, rule: &Rule| -> Rendered {
@@ -288,10 +340,15 @@ impl Model {
                 (Err(error), Some(Ok(kept))) => Ok((rule.limit(kept), Some((error, None)))),
                 (Ok(entry), Some(Ok(kept))) => {
                     let kept = narrowed(&kept, &entry);
-                    Ok(match refusal(&entry).filter(|_| refusal(&kept).is_none()) {
-                        Some(breach) => (kept, Some((breach.to_string(), Some(breach.rule())))),
-                        None => (entry, None),
-                    })
+                    let breach = refusal(&entry, custom.is_exempt());
+                    Ok(
+                        match breach
+                            .filter(|_| refusal(&kept, custom.is_earlier_exempt()).is_none())
+                        {
+                            Some(breach) => (kept, Some((breach.to_string(), Some(breach.rule())))),
+                            None => (entry, None),
+                        },
+                    )
                 }
                 (current, _) => Ok((current?, None)),
             }
@@ -354,21 +411,25 @@ impl Model {
         if let Some(new) = &new
             && let Some(entry) = new.applied()
         {
-            self.declare(&new.origin, entry.clone());
+            self.declare(&new.origin, entry.clone(), new.is_exempt());
         }
         replace(&mut self.static_entries, key, new);
     }
 
     /// Returns the ID of the entry.
-    fn declare(&mut self, origin: &Arc<Origin>, entry: Entry) -> String {
+    fn declare(&mut self, origin: &Arc<Origin>, entry: Entry, is_exempt: bool) -> String {
         let id = entry.id.to_string();
         let all = self
             .declared
             .entry(id.clone())
             .or_insert_with(|| Vec::with_capacity(1));
         all.insert(
-            all.partition_point(|(other, _)| other < origin),
-            (Arc::clone(origin), entry),
+            all.partition_point(|other| other.origin < *origin),
+            Declared {
+                origin: Arc::clone(origin),
+                entry,
+                is_exempt,
+            },
         );
         self.changed_entries.insert(id.clone());
         id
@@ -376,7 +437,7 @@ impl Model {
 
     fn withdraw(&mut self, origin: &Origin, id: String) {
         if let Some(all) = self.declared.get_mut(&id) {
-            all.retain(|(other, _)| **other != *origin);
+            all.retain(|other| *other.origin != *origin);
             if all.is_empty() {
                 self.declared.remove(&id);
             }

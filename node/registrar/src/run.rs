@@ -34,6 +34,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// Changes are collected for this long before the status is computed, which reads all pods.
 const STATUS_DELAY: Duration = Duration::from_secs(2);
+/// How long a resource keeps its entries after it was given another class: enough for a restart of all servers.
+const CLASS_CHANGE_TIME: Duration = Duration::from_secs(600);
 
 type Events = mpsc::Receiver<(Kind, Event<DynamicObject>)>;
 
@@ -73,12 +75,16 @@ async fn reconcile(
     writer.mark_all(&mut model);
     let mut listings = Listings::new();
     let mut status_due = None;
+    let mut leaving_due = None;
     let mut received = Vec::new();
     let invalid = RESOURCE_INVALID.scoped(&cluster);
     let cannot_write = REGISTRAR_CANNOT_WRITE.scoped(format!("entries of {cluster}"));
     loop {
         let has_work = !model.changed_pods.is_empty() || writer.has_work(&model);
+        let leaving = leaving_due.unwrap_or_else(|| Instant::now() + CLASS_CHANGE_TIME);
+        leaving_due = (!model.leaving.is_empty()).then_some(leaving);
         tokio::select! {
+            () = sleep_until(leaving), if leaving_due.is_some() => model.drop_leaving(),
             _ = events.recv_many(&mut received, STEP) => {
                 for (kind, event) in received.drain(..) {
                     listings.apply(&mut model, kind, event);

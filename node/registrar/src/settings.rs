@@ -1,16 +1,24 @@
 //! Settings of the registrar for one Kubernetes cluster.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use chancery_identity::id::TrustDomain;
+use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_template::PodTemplate;
+use kube::api::DynamicObject;
 use regex::RegexSet;
 use serde::Deserialize;
+
+use crate::objects::class_name;
 
 /// The agent of the pod's node, attested by `k8s_psat`.
 const PARENT_ID: &str =
     "spiffe://{{ .TrustDomain }}/spire/agent/k8s_psat/{{ .ClusterName }}/{{ .NodeMeta.UID }}";
 const IGNORED: [&str; 3] = ["kube-system", "kube-public", "spire-system"];
+/// The label by which a resource belongs to a registrar, whatever its class.
+const OWNER_LABEL: &str = "chancery/registrar";
+/// The class that the Helm chart gives to a resource before it deletes it.
+const REMOVED_CLASS: &str = "removed-from-values";
 
 /// A table of `kubernetes.registrars`.
 #[derive(Debug, Default, Deserialize)]
@@ -23,7 +31,9 @@ pub struct RawSettings {
     watch_classless: bool,
     ignore_namespaces: Option<Vec<String>>,
     parent_id_template: Option<String>,
-    enforce_departments: bool,
+    enforce_departments: Option<bool>,
+    privileged_ids: Vec<String>,
+    owner_label: Option<String>,
 }
 
 /// Checked settings.
@@ -36,10 +46,30 @@ pub struct Settings {
     pub(crate) trust_domain: TrustDomain,
     pub(crate) cluster_domain: String,
     pub(crate) parent_id: PodTemplate,
-    pub(crate) enforces_departments: bool,
+    pub(crate) enforcement: Enforcement,
+    /// Paths to which resources may give `admin` or `downstream`.
+    pub(crate) privileged_paths: BTreeSet<String>,
+    owner_label: Option<String>,
     class_name: String,
     watch_classless: bool,
     ignored: Patterns,
+}
+
+/// Which resources must keep the limits of departments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Enforcement {
+    None,
+    /// All but [exempt ones](crate::custom).
+    NewResources,
+    All,
+}
+
+/// Whose a custom resource is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Owner {
+    This,
+    OtherClass,
+    Nobody,
 }
 
 #[derive(Debug, Clone)]
@@ -64,21 +94,47 @@ impl Settings {
             .unwrap_or_else(|| IGNORED.map(String::from).into());
         let ignored = RegexSet::new(ignored);
         let parent_id = PodTemplate::parse(raw.parent_id_template.as_deref().unwrap_or(PARENT_ID));
+        let path = |text: &String| {
+            let id = SpiffeId::parse(text);
+            id.and_then(|id| {
+                id.require_member(trust_domain)
+                    .map(|()| id.path().to_owned())
+            })
+            .map_err(|error| format!("privileged_ids: {text:?}: {error}"))
+        };
         Ok(Self {
+            privileged_paths: raw
+                .privileged_ids
+                .iter()
+                .map(path)
+                .collect::<Result<_, _>>()?,
+            owner_label: raw.owner_label,
             name: raw.name,
             kubeconfig: raw.kube_config_file,
             trust_domain: trust_domain.clone(),
             cluster_domain: raw.cluster_domain.unwrap_or_else(|| "cluster.local".into()),
             parent_id: parent_id.map_err(|error| format!("parent_id_template: {error}"))?,
             class_name: raw.class_name,
-            enforces_departments: raw.enforce_departments,
+            enforcement: match raw.enforce_departments {
+                Some(false) => Enforcement::None,
+                None => Enforcement::NewResources,
+                Some(true) => Enforcement::All,
+            },
             watch_classless: raw.watch_classless,
             ignored: Patterns(ignored.map_err(|error| format!("ignore_namespaces: {error}"))?),
         })
     }
 
-    pub(crate) fn handles_class(&self, class: &str) -> bool {
-        class == self.class_name || class.is_empty() && self.watch_classless
+    pub(crate) fn owner_of(&self, resource: &DynamicObject) -> Owner {
+        let mut labels = resource.metadata.labels.iter();
+        let label = labels.find_map(|labels| labels.get(OWNER_LABEL));
+        match class_name(resource) {
+            REMOVED_CLASS => Owner::Nobody,
+            class if class == self.class_name => Owner::This,
+            "" if self.watch_classless => Owner::This,
+            _ if label.is_some() && label == self.owner_label.as_ref() => Owner::This,
+            _ => Owner::OtherClass,
+        }
     }
 
     pub(crate) fn ignores(&self, namespace: &str) -> bool {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::custom::{Custom, EARLIER_SPEC, LAST_VALID_SPEC, with_earlier_spec};
 use crate::model::{Model, Outcome};
-use crate::objects::Origin;
+use crate::objects::{Key, Origin};
 
 pub(crate) type Statuses = BTreeMap<Arc<Origin>, Value>;
 
@@ -52,13 +52,19 @@ pub(crate) fn compute(
         let error = custom
             .error()
             .or_else(|| failures.get(entry?.id.as_str()).cloned());
-        let (rendered, set) = (custom.spec.is_ok(), !masked && error.is_none());
+        let (rendered, set) = (custom.is_valid(), !masked && error.is_none());
         let status = json!({"rendered": rendered, "masked": masked, "set": set, "error": error});
         add(&mut all, custom, status);
     }
     for custom in model.partners.values() {
         add(&mut all, custom, json!({"error": custom.error()}));
     }
+    // Their status belongs to the registrar of their new class.
+    all.retain(|origin, _| {
+        !model
+            .leaving
+            .contains(&(origin.kind, Key::new("", &origin.name)))
+    });
     all
 }
 
@@ -123,5 +129,7 @@ fn of_rules<'a>(
 }
 
 fn is_masked(model: &Model, origin: &Arc<Origin>, id: &str) -> bool {
-    model.declared(id).is_some_and(|(first, _)| first != origin)
+    model
+        .declared(id)
+        .is_some_and(|first| first.origin != *origin)
 }

@@ -77,7 +77,7 @@ fn set(model: &mut Model, (kind, object): &Object, exists: bool) {
 fn entries(model: &Model) -> Vec<Entry> {
     let mut all: Vec<_> = model
         .declared_ids()
-        .map(|id| model.declared(id).unwrap().1.clone())
+        .map(|id| model.declared(id).unwrap().entry.clone())
         .collect();
     all.sort_by(|a, b| a.spiffe_path.cmp(&b.spiffe_path));
     all
@@ -329,6 +329,63 @@ fn rule_with_typo_does_not_restore_rights_that_an_edit_removed() {
 }
 
 #[test]
+fn invalid_edit_drops_admin_and_downstream() {
+    let valid = rule("r", "/web", json!({"admin": true, "downstream": true}));
+    let mut leader = model(json!({}), &[pod("p", "a"), valid.clone()]);
+    let rights =
+        |model: &Model| Vec::from_iter(entries(model).iter().map(|e| [e.admin, e.downstream]));
+    edit(&mut leader, &rule("r", "/{{", json!({})));
+    assert_eq!(rights(&leader), [[false, false]]);
+    edit(&mut leader, &valid);
+    assert_eq!(rights(&leader), [[true, true]]);
+}
+
+#[test]
+fn spec_is_exempt_only_while_it_is_the_one_that_an_older_release_applied() {
+    let is_exempt = |model: &Model| {
+        let id = model.declared_ids().next().unwrap();
+        model.declared(id).unwrap().is_exempt
+    };
+    let next_leader =
+        |leader: &Model, rule| model(json!({}), &[pod("p", "a"), with_status(leader, rule, 0)]);
+    let new = rule("r", "/web", json!({}));
+    let leader = model(json!({}), &[pod("p", "a"), new.clone()]);
+    assert!(!is_exempt(&leader) && !is_exempt(&next_leader(&leader, &new)));
+
+    let mut old = new.clone();
+    old.1.data["status"] =
+        json!({"observedGeneration": 0, "lastValidSpec": new.1.data["spec"].to_string()});
+    let mut leader = model(json!({}), &[pod("p", "a"), old]);
+    assert!(is_exempt(&leader) && is_exempt(&next_leader(&leader, &new)));
+    let edited = rule("r", "/web", json!({"ttl": "1h"}));
+    edit(&mut leader, &edited);
+    assert!(!is_exempt(&leader) && !is_exempt(&next_leader(&leader, &edited)));
+}
+
+#[test]
+fn rule_with_a_new_class_applies_by_its_label_or_until_it_is_dropped() {
+    let of_class = |class: &str| rule("r", "/{{.PodMeta.Name}}", json!({"className": class}));
+    let settings = || json!({"class_name": "old", "owner_label": "release"});
+    let labelled = |class: &str, owner: &str| {
+        let mut rule = of_class(class);
+        rule.1.metadata.labels = Some([("chancery/registrar".into(), owner.into())].into());
+        paths(&model(settings(), &[pod("p", "a"), rule])).len()
+    };
+    assert_eq!(labelled("new", "release"), 1);
+    assert_eq!(labelled("new", "another"), 0);
+    assert_eq!(labelled("removed-from-values", "release"), 0);
+
+    let mut leader = model(settings(), &[pod("p", "a"), of_class("old")]);
+    edit(&mut leader, &of_class("new"));
+    edit(&mut leader, &pod("q", "a"));
+    assert_eq!(paths(&leader), ["/p", "/q"]);
+    assert_eq!(statuses(&leader), json!({}));
+    leader.drop_leaving();
+    edit(&mut leader, &of_class("new"));
+    assert_eq!(entries(&leader), []);
+}
+
+#[test]
 fn rule_after_any_four_edits_gives_a_new_leader_the_same_entries() {
     let specs = [
         rule("r", "/admin", json!({"admin": true})),
@@ -458,7 +515,7 @@ proptest! {
             stepwise.render(usize::MAX, &Directory::default());
             stepwise.accept_rules();
             for id in std::mem::take(&mut stepwise.changed_entries) {
-                written.insert(id.clone(), stepwise.declared(&id).map(|(_, entry)| entry.clone()));
+                written.insert(id.clone(), stepwise.declared(&id).map(|declared| declared.entry.clone()));
             }
         }
         at_once.render(usize::MAX, &Directory::default());

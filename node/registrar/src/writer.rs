@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::Scoped;
-use chancery_conditions::catalogue::departments::REGISTRAR_EXCEEDS_LIMITS;
+use chancery_conditions::catalogue::departments::{
+    EXEMPT_RESOURCE_EXCEEDS_LIMITS, REGISTRAR_EXCEEDS_LIMITS,
+};
 use chancery_raft_store::command::{
     Actor, AgentPath, Breach, Command, CreateEntries, DeleteEntries, DeleteFederatedBundles,
     DeleteMode, EntryFields, EntryUpdate, FederatedBundles, Outcome, Rule, UpdateEntries,
@@ -17,15 +19,17 @@ use chancery_raft_store::{ChangeKind, Refusal};
 use chancery_web::federation::Federation;
 use prost::Message as _;
 
-use crate::departments;
+use crate::departments::{self, Verdict};
 use crate::entry::{id_of, is_owned};
-use crate::model::Model;
+use crate::model::{Declared, Model};
 use crate::replaced_nodes::has_replaced_node;
 
 /// Entries in one round of commands.
 const BATCH_ITEMS_MAX: usize = 256;
 /// A round ends with the entry that exceeds this size.
 const BATCH_BYTES: usize = 256 << 10;
+/// Resources that a condition names.
+const NAMED_MAX: usize = 20;
 
 pub(crate) struct Writer {
     state: StateHandle,
@@ -36,9 +40,10 @@ pub(crate) struct Writer {
     former_partners: BTreeSet<String>,
     /// Declared entries that are not in the registry as declared, with the reason.
     pub(crate) failures: BTreeMap<String, String>,
-    /// Declared entries that break the limits of their departments, and the condition about them.
-    breaches: BTreeMap<String, Breach>,
+    /// Declared entries that break a rule, and the conditions about them.
+    breaches: BTreeMap<String, Verdict>,
     exceeds_limits: Option<Scoped>,
+    exempt_exceeds_limits: Option<Scoped>,
 }
 
 #[derive(Default)]
@@ -58,6 +63,7 @@ impl Writer {
             failures: BTreeMap::new(),
             breaches: BTreeMap::new(),
             exceeds_limits: None,
+            exempt_exceeds_limits: None,
         }
     }
 
@@ -106,7 +112,7 @@ impl Writer {
             let waiting = self
                 .breaches
                 .iter()
-                .filter(|(_, breach)| lifted.contains(&breach.rule()));
+                .filter(|(_, verdict)| lifted.contains(&verdict.breach().rule()));
             model
                 .changed_entries
                 .extend(waiting.map(|(id, _)| id.clone()));
@@ -118,7 +124,7 @@ impl Writer {
                 let needs_it = |id: &&String| {
                     model
                         .declared(id)
-                        .is_some_and(|(_, e)| e.federates_with.contains(name))
+                        .is_some_and(|declared| declared.entry.federates_with.contains(name))
                 };
                 let ids: Vec<_> = self.failures.keys().filter(needs_it).cloned().collect();
                 return model.changed_entries.extend(ids);
@@ -160,15 +166,7 @@ impl Writer {
             create,
         } = self.next_batch(model);
         let cluster = &model.settings.name;
-        let cause = self.breaches.values().next().map(|first| {
-            format!(
-                "{} of the entries of {cluster} break limits, for example: {first}",
-                self.breaches.len()
-            )
-        });
-        self.exceeds_limits
-            .get_or_insert_with(|| REGISTRAR_EXCEEDS_LIMITS.scoped(cluster))
-            .set(cause);
+        self.report_breaches(model);
         // New entries first, so that a pod whose SPIFFE ID changes always has one.
         let ids = create.iter().map(|entry| entry.id.to_string()).collect();
         self.write_entries(
@@ -195,6 +193,42 @@ impl Writer {
         .await
     }
 
+    fn report_breaches(&mut self, model: &Model) {
+        let cluster = &model.settings.name;
+        let is_exempt = |verdict: &Verdict| matches!(verdict, Verdict::Exempt(_));
+        let mut others = self.breaches.values().filter(|verdict| !is_exempt(verdict));
+        let cause = others.next().map(|first| {
+            format!(
+                "{} of the entries of {cluster} break limits, for example: {}",
+                others.count() + 1,
+                first.breach()
+            )
+        });
+        self.exceeds_limits
+            .get_or_insert_with(|| REGISTRAR_EXCEEDS_LIMITS.scoped(cluster))
+            .set(cause);
+
+        let exempt = self
+            .breaches
+            .iter()
+            .filter(|(_, verdict)| is_exempt(verdict));
+        let resources: BTreeMap<_, _> = exempt
+            .filter_map(|(id, verdict)| Some((&model.declared(id)?.origin, verdict.breach())))
+            .collect();
+        let cause = resources.values().next().map(|first| {
+            let names = resources.keys().take(NAMED_MAX);
+            let names = names.map(|origin| format!("{}/{}", origin.kind.resource().plural, origin.name));
+            format!(
+                "{} of the resources of {cluster} work only because an older release has applied them ({}), for example: {first}",
+                resources.len(),
+                Vec::from_iter(names).join(", ")
+            )
+        });
+        self.exempt_exceeds_limits
+            .get_or_insert_with(|| EXEMPT_RESOURCE_EXCEEDS_LIMITS.scoped(cluster))
+            .set(cause);
+    }
+
     fn next_batch(&mut self, model: &mut Model) -> Batch {
         let directory = self.state.local();
         let (mut batch, mut bytes) = (Batch::default(), 0);
@@ -211,22 +245,27 @@ impl Writer {
             self.breaches.remove(&id);
             self.obsolete.remove(&id);
             let stored = directory.entry(&id);
-            let Some((_, declared)) = model.declared(&id) else {
+            let Some(Declared {
+                entry: declared,
+                is_exempt,
+                ..
+            }) = model.declared(&id)
+            else {
                 self.obsolete.extend(stored.map(|_| id));
                 continue;
             };
-            let (cluster, mut entry) = (&model.settings.name, declared.clone());
-            let below = departments::check_below(&directory, cluster, declared);
-            let is_enforced = below.is_err() || model.settings.enforces_departments;
-            if let Err(breach) = below
-                .and_then(|()| departments::check(&directory, cluster, declared, &batch.create))
-            {
-                let why = breach.to_string();
-                self.breaches.insert(id.clone(), breach);
-                if is_enforced {
-                    self.failures.insert(id.clone(), why);
-                    let Some(stored) = stored else { continue };
-                    entry = departments::narrowed(stored, declared);
+            let (settings, mut entry) = (&model.settings, declared.clone());
+            let verdict =
+                departments::judge(&directory, settings, declared, *is_exempt, &batch.create);
+            self.breaches
+                .extend(verdict.map(|verdict| (id.clone(), verdict)));
+            if let Some(Verdict::Refused(breach)) = self.breaches.get(&id) {
+                self.failures.insert(id.clone(), breach.to_string());
+                let Some(stored) = stored else { continue };
+                entry = departments::narrowed(stored, declared);
+                if !is_exempt && departments::check_privileged(settings, &entry).is_err() {
+                    entry.admin = false;
+                    entry.downstream = false;
                 }
             }
             // The pod gets its identity even while a partner's bundle is missing.

@@ -42,10 +42,15 @@ pub(super) fn create(txn: &mut Txn<'_>, draft: &Department) -> Ruling {
             return Ok(Err(Refusal::DepartmentOverlaps));
         }
     }
+    let created_at_millis = match txn.is_upgraded()? {
+        true => u32::try_from(txn.now_ms().rem_euclid(1_000)).unwrap_or(0),
+        false => 0,
+    };
     txn.put_department(&Department {
         suspended: false,
         revision: 1,
         created_at: txn.now(),
+        created_at_millis,
         enrolled: Vec::new(),
         withdrawn_bundle: None,
         ..draft.clone()

@@ -192,6 +192,12 @@ fn limits(stored: &Department, later: &Department) -> Limits {
         max_token_ttl: earlier(own.max_token_ttl, other.max_token_ttl),
         max_changes_per_hour: own.max_changes_per_hour,
         allows_downstream: own.allows_downstream && other.allows_downstream,
+        any_process: own.any_process && other.any_process,
+        allowed_namespaces: common(
+            &own.allowed_namespaces,
+            &other.allowed_namespaces,
+            |one, of| one == of || of == Policy::ANY_NAMESPACE,
+        ),
     };
     let is_below = |name: &str, suffix: &str| {
         name.strip_suffix(suffix)

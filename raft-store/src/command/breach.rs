@@ -85,6 +85,12 @@ pub enum Rule {
     LockOwner = 28,
     /// Only the department's present cluster gets keys, and no retired one.
     OtherCluster = 29,
+    /// Shared hosts need a required selector, or the permission for any process.
+    Unconfined = 30,
+    /// IDs name only the department's own Kubernetes namespaces. `limit` is the other namespace.
+    Namespace = 31,
+    /// A custom resource gives `admin` or `downstream` only to IDs that the configuration lists.
+    ResourceFlag = 32,
 }
 
 impl Breach {
@@ -169,11 +175,20 @@ impl fmt::Display for Breach {
             Rule::Selector => format!(
                 "the entry of {value} would reach shared hosts, where department {name} must use the selector {limit}; add it to that entry"
             ),
+            Rule::Unconfined => format!(
+                "the entry of {value} could match other teams' processes, because department {name} shares its hosts without a required selector; {update} -requireSelector`"
+            ),
+            Rule::Namespace => format!(
+                "{value} would pass Istio's authorization policies for the namespace {limit}, which department {name} does not have; leave /ns/ out of the ID, or {update} -allowNamespace`"
+            ),
+            Rule::ResourceFlag => format!(
+                "a custom resource may not give `admin` or `downstream` to {value}; remove the field, or add the ID to the registrar's privileged_ids"
+            ),
             Rule::TokenTtl => {
                 format!("a join token of department {name} may last at most {limit} s; pass a shorter -ttl")
             }
             Rule::Changes => format!(
-                "department {name} has reached its quota of {limit} changes per hour on this node, so try again in {value} s; {update} -maxChanges`"
+                "department {name} has reached its quota of {limit} changes per hour per server, so try again in {value} s; {update} -maxChanges`"
             ),
             Rule::Downstream => format!(
                 "the cluster of department {name} may not add downstream servers, because their CAs can sign any SPIFFE ID; at the parent, {update} -allowDownstream`"
@@ -204,7 +219,7 @@ impl fmt::Display for Breach {
             ),
             Rule::Bindings => format!("the limit of {limit} role bindings is reached; bind groups instead of people"),
             Rule::Signatures => format!(
-                "department {name} has reached its quota of {limit} signatures per second on this node; {update} -maxSignatures`"
+                "department {name} has reached its quota of {limit} signatures per second per server; {update} -maxSignatures`"
             ),
         })
     }

@@ -41,6 +41,9 @@ pub struct Department {
     /// The bundle of an isolated department while it is suspended.
     #[prost(message, optional, tag = "10")]
     pub withdrawn_bundle: Option<FederatedBundle>,
+    /// The milliseconds within the second `created_at`; 0 in the records of older releases.
+    #[prost(uint32, tag = "11")]
+    pub created_at_millis: u32,
 }
 
 /// Limits of a department.
@@ -64,7 +67,7 @@ pub struct Limits {
     /// Most agents and unused join tokens together.
     #[prost(uint32, tag = "6")]
     pub max_agents: u32,
-    /// Most signatures per second on each node.
+    /// Most signatures per second per server.
     #[prost(uint32, tag = "7")]
     pub max_signatures_per_second: u32,
     /// `None` for the defaults. In the record from a parent, `None` if that parent has no policies.
@@ -85,6 +88,12 @@ impl Department {
     /// Whether it has a trust domain of its own.
     pub fn is_isolated(&self) -> bool {
         !self.trust_domain.is_empty()
+    }
+
+    /// When it was created, in Unix microseconds.
+    pub fn created_unix_us(&self) -> i64 {
+        let seconds = self.created_at.saturating_mul(1_000_000);
+        seconds.saturating_add(i64::from(self.created_at_millis) * 1_000)
     }
 
     /// Whether a path of the parent's trust domain belongs to it.

@@ -1,7 +1,9 @@
 //! An editor's entries below the department's own IDs.
 
 use chancery_raft_store::Actor;
-use chancery_raft_store::command::{Principal, Rule, SyncEstate};
+use chancery_raft_store::command::{
+    EntryFields, EntryUpdate, Principal, Rule, SyncEstate, UpdateDepartment, UpdateEntries,
+};
 use chancery_raft_store::directory::SERVER_PATH;
 use chancery_raft_store::model::{Binding, Role, Selector};
 
@@ -90,6 +92,47 @@ fn create_entries_below_own_id_depends_on_the_hosts_of_that_id() {
             [expected; 2],
             "{host} {of_host} {of_entry}"
         );
+    }
+}
+
+#[test]
+fn write_entries_on_shared_hosts_without_a_required_selector_only_keeps_existing_ones() {
+    let mut world = world();
+    let ads = (**directory(&world).departments().get("ads").unwrap()).clone();
+    let set_policy = |world: &mut World, revision, any_process| {
+        let mut limits = ads.limits.clone();
+        let policy = limits.policy.get_or_insert_default();
+        policy.required_selectors.clear();
+        policy.any_process = any_process;
+        world.ok(Command::UpdateDepartment(UpdateDepartment {
+            name: "ads".into(),
+            revision,
+            limits,
+        }));
+    };
+    set_policy(&mut world, 1, true);
+    let old = entry("ads.old", SHARED, "/ads/old", &["x"]);
+    assert_eq!(as_editor(&mut world, create(&[old])), None);
+
+    set_policy(&mut world, 2, false);
+    let update = |selectors: &[&str]| {
+        Command::UpdateEntries(UpdateEntries {
+            updates: vec![EntryUpdate {
+                id: "ads.old".into(),
+                values: Some(entry("ads.old", SHARED, "/ads/old", selectors)),
+                fields: Some(EntryFields::ALL),
+            }],
+        })
+    };
+    let new = |parent| create(&[entry("ads.new", parent, "/ads/new", &["y"])]);
+    for (command, expected) in [
+        (new(SHARED), Some(Rule::Unconfined)),
+        (new("/ads/old"), Some(Rule::Unconfined)),
+        (update(&["y"]), Some(Rule::Unconfined)),
+        (update(&["x", "y"]), None),
+        (new(OWN), None),
+    ] {
+        assert_eq!(as_editor(&mut world, command), expected);
     }
 }
 

@@ -208,7 +208,10 @@ pub(super) fn set_up() -> Vec<Command> {
         name: name.into(),
         prefix: format!("/{name}"),
         limits: Limits {
-            policy: Default::default(),
+            policy: Some(Box::new(chancery_raft_store::model::Policy {
+                any_process: true,
+                ..Default::default()
+            })),
             dns_suffixes: vec![format!("{name}.test")],
             allowed_parents: vec![format!("/hosts/{name}")],
             federates_with: (name == "a").then(|| PARTNER.into()).into_iter().collect(),

@@ -33,10 +33,10 @@ def check_own_trust_domain(page: Page, shell: Shell) -> None:
     sidecar = Sidecar(page, start_cluster(shell, "", []), "-x509SVIDTTL 10")
     shell = sidecar.shell
     shell.run("chancery department create pay")
-    assert page.block("/pay/ns/prod/sa/web belongs").strip() in shell.run("exec 2>&1\n" + page.block("chancery entry create"))
-    assert shell.run(page.block("chancery entry show")) == page.block("SPIFFE ID").strip()
+    refusal = shell.run("exec 2>&1\n! " + page.block("chancery entry create"))
+    assert page.block("/pay/ns/prod/sa/web would").strip() in refusal, refusal
     (shell.folder / "set.yaml").write_text("set: pay\nentries: [{name: a, spiffe_id: /pay/ns/test/sa/a, parent_id: /pay/host, selectors: ['unix:uid:1']}]")
-    assert "policies for the namespace test" in shell.run("chancery apply set.yaml -yes 2>&1")
+    assert "policies for the namespace test" in shell.run("! chancery apply set.yaml -yes 2>&1")
 
     for path, allowed in {
         "/ns/prod/sa/shop": {"principals", "namespaces"},

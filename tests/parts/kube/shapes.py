@@ -94,7 +94,7 @@ def mutual_tls(shape: Shape, socket: Path, rule: str, prefix: str = "") -> Itera
     """The main guide's pod connects to a workload of the outside host every second. Each accepts only the other's SPIFFE ID."""
     namespace = f"{shape.name}-apps"
     # `tail` keeps the workload's input open.
-    requests = f"echo serve spiffe://example.org{prefix}/ns/{namespace}/sa/default; tail -f --pid $$ /dev/null"
+    requests = f"echo serve spiffe://example.org{prefix or '/ns'}/{namespace}/sa/default; tail -f --pid $$ /dev/null"
     serve = f"SPIFFE_ENDPOINT_SOCKET=unix://{socket} exec {DIR}/busybox/bin/workload '' < <({requests})"
     with process(DIR / f"{namespace}.log", "bash", "-c", serve) as log:
         [address] = until("listener", lambda: re.findall(r"^ok (\S+)\n", log.read_text()))

@@ -66,7 +66,8 @@ def check_workload() -> None:
 
 def install() -> None:
     add_volumes("first", 3)
-    Release("chancery").shell(examples("guides/kubernetes.md", "sh")[0].replace("registry.example.org", "localhost"))
+    values = "localhost,registrar.privilegedIDs[0]=spiffe://example.org/chancery-load"
+    Release("chancery").shell(examples("guides/kubernetes.md", "sh")[0].replace("registry.example.org", values))
     members(3)
     until("deletion of the test's entries", lambda: not entries())
     assert f"/spire/agent/k8s_psat/default/{get('node node1')['metadata']['uid']}" in chancery("agent list")

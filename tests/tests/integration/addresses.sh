@@ -26,7 +26,7 @@ other_cluster() {
     receives web before
 
     # From now on, the address that the parent advertises leads to its department.
-    at 1 invite department shop -address "$ONE" | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain -address "$ONE" | set_up 2 join
     start 2
     eventually grep -r --include agent.json "$TWO" 2
     at 2 localauthority x509 prepare
@@ -82,7 +82,7 @@ external() {
     at 1 department create bank
     at 1 department enrol bank -write bank.json
     grep "$ONE" bank.json
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     advertise 2 "$inner" "$TWO"
     start 2
     at 1 invite admin alice | as alice login -invitation

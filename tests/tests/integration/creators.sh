@@ -55,7 +55,7 @@ new_sign_in() {
 
 departments() {
     first
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     at 1 invite admin carol | as carol login -invitation
     at 2 invite admin carol | as namesake login -invitation

@@ -10,7 +10,7 @@ cluster_id() { at "$1" cluster status | awk '/^Cluster/ && !seen++ { print $3 }'
 shop() {
     first
     # Without spare tokens, further servers need a member that vouches for them.
-    at 1 invite department shop -count 1 | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain -count 1 | set_up 2 join
     start 2
     host 2 till /shop
 }
@@ -132,7 +132,7 @@ retire() {
 
 wrong_enrolment() {
     first
-    at 1 invite department lab | set_up 2 join
+    at 1 invite department lab -sharedTrustDomain | set_up 2 join
     sed -i 's|^enrolment_file|department_prefix = "/shop"\n&|' 2/chancery.toml
     refuses 'department lab' chancery validate -config 2/chancery.toml
     sed -i 's|"/shop"|"/lab"|' 2/chancery.toml

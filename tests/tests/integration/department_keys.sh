@@ -99,7 +99,7 @@ wrong_department() {
     eventually at 1 cluster retire-child "$cluster"
     lacks "$old" at 1 bundle show -format spiffe
 
-    at 1 invite department pay | set_up 2 join
+    at 1 invite department pay -sharedTrustDomain | set_up 2 join
     start 2
     eventually verifies 2 pay/web
     lacks department:shop at 1 host list

@@ -171,7 +171,7 @@ full_disk_of_a_department() {
     first
     cp defaults extra
     at 1 department create shop
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     eventually prints note_downstream_member at 1 audit search -log admin -limit 0 -output json
     fill 2/chancery.data/upstream

@@ -48,7 +48,7 @@ group() {
 
 department() {
     first
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     for name in shop/h shopping; do at 2 invite host "$name" >invitation; done
     prints "$S/shop/h " at 2 invite list

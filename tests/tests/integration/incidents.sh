@@ -137,7 +137,7 @@ missing() {
 
 nested() {
     first
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     refuses 'upstream CA has certified the old key' at 2 rotate -compromised
     grep -q '^jwt: done' out
@@ -185,7 +185,7 @@ has_valid_file() { validate web-1 "$(cat files/token)"; }
 
 leaked_key() {
     first
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     host 1 web-1 ''
     host 2 till /shop

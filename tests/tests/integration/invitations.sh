@@ -27,7 +27,7 @@ estate() {
     refuses 'used up' set_up 4 join <servers
     host 2 host-1 ''
 
-    at 3 invite department payments | set_up 4 join
+    at 3 invite department payments -sharedTrustDomain | set_up 4 join
     start 4
     at 4 invite server | set_up 5 join
     start 5
@@ -39,7 +39,7 @@ estate() {
 
 parent_replaced() {
     first
-    at 1 invite department shop | set_up 4 join
+    at 1 invite department shop -sharedTrustDomain | set_up 4 join
     start 4
     two_more
     eventually grep -rq --include=agent.json "127.0.0.1:$((PORT + 9))" 4
@@ -65,9 +65,16 @@ guards() {
     prints 'no unused' at 1 invite list
     refuses revoked chancery-agent join -dir c1 <c
 
+    refuses 'add -isolated .* or -sharedTrustDomain' at 1 invite department lab
+    at 1 invite department lab -isolated >/dev/null
+    prints 'lab.example.org .isolated' at 1 department show lab
+    refuses 'exists and is isolated' at 1 invite department lab -sharedTrustDomain
+
     # The department's server has a certificate of the same root, with the same SPIFFE ID.
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
+    eventually prints 'as administrator of shop' at 2 invite admin lead
+    prints 'as administrator of the cluster' at 2 invite admin root -all
     at 1 invite host d -address "127.0.0.1:$((PORT + 6))" >d
     refuses 'not that of a known node' chancery-agent join -dir d1 <d
 

@@ -55,7 +55,7 @@ intermediates() {
     eventually mints 1 '256 256'
 
     echo 'intermediate_key_type = "ec-p384"' >>extra
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     eventually mints 2 '384 384 384' -keyType ec-p384
     # Level 4 asks for 192 bits of security from each key and signature.

@@ -365,11 +365,11 @@ async fn registrar_of_new_leader_keeps_entries_until_it_has_listed_all_pods() ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn registrar_entry_beyond_limits_is_refused_only_with_enforce_departments()
--> anyhow::Result<()> {
+async fn registrar_entry_beyond_limits_is_refused_unless_enforcement_is_off() -> anyhow::Result<()>
+{
     let (lax, strict) = (ApiServer::start().await?, ApiServer::start().await?);
-    let config = registrar(&lax, "lax") + &registrar(&strict, "strict");
-    let cluster = start(1, &(config + "enforce_departments = true\n"))?;
+    let config = registrar(&strict, "strict") + &registrar(&lax, "lax");
+    let cluster = start(1, &(config + "enforce_departments = false\n"))?;
     let node = &cluster.nodes()[0];
     cluster.json(node, &["department", "create", "pay"])?;
     let declare = |api: &ApiServer, event, name: &str, parent: &str| {

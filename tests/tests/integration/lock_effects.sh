@@ -64,7 +64,7 @@ matches() {
 
 published_keys() {
     first
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     server=$S/chancery/departments/shop
     stolen=$(at 2 localauthority jwt show | awk '/Authority ID/ && !found++ { print $3 }')

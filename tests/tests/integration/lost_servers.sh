@@ -29,7 +29,7 @@ TOML
 
 department() {
     first
-    at 1 invite department shop -count 1 | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain -count 1 | set_up 2 join
     start 2
     host 2 till /shop
     mkdir backups

@@ -65,7 +65,7 @@ svids() {
     local id=$S/shop/prometheus
     start_both 'use_spire_svid = true' "authorized_spiffe_ids = ['$id']"
     at 1 bundle show >trusted
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     mint 1 "$id" listed
     mint 1 "$S/other" unlisted

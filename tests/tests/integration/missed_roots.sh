@@ -65,7 +65,7 @@ compromised() {
 
 department() {
     first
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     at 1 department update shop -returnWithin 30d
     host 2 till /shop

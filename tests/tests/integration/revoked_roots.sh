@@ -6,7 +6,7 @@ set -u
 . "$(dirname "$0")/scenario.sh"
 
 department() {
-    at 1 invite department shop "$@" | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain "$@" | set_up 2 join
     start 2
     host 2 till /shop
 }

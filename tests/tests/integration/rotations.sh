@@ -56,7 +56,7 @@ removals() {
 department_removal() {
     echo 'issuance.stale_issuance_limit = "10s"' >>extra
     first
-    at 1 invite department shop -count 2 | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain -count 2 | set_up 2 join
     start 2
     at 2 invite server | set_up 3 join
     start 3

@@ -28,8 +28,8 @@ old_server() {
     at 1 invite server >server
     at 2 invite server | set_up 5 join
     refuses admin_ids set_up 5 join <server
-    at 1 invite department shop >shop
-    at 2 invite department shop >other-shop
+    at 1 invite department shop -sharedTrustDomain >shop
+    at 2 invite department shop -sharedTrustDomain >other-shop
     set_up 3 join <other-shop
     refuses 'another parent' set_up 3 join <shop
     refuses 'still runs' chancery set-aside -dir 2 -yes

@@ -141,7 +141,7 @@ server_stays_out() {
 department_server() {
     echo 'ratelimit.attestation = false' >>extra
     first
-    at 1 invite department shop -count 5 | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain -count 5 | set_up 2 join
     start 2
     at 2 invite server -count 2 >servers
     for n in 3 4; do set_up "$n" join <servers; start "$n"; done

@@ -59,7 +59,7 @@ member() {
 
 department_member() {
     first
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     at 2 invite server -count 2 >servers
     for n in 3 4; do set_up "$n" join <servers; start "$n"; done
@@ -86,7 +86,7 @@ department_member() {
 # The stolen server is switched off, and no SVID has been minted.
 without_force() {
     first
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     at 2 invite server -count 2 >servers
     for n in 3 4; do set_up "$n" join <servers; start "$n"; done

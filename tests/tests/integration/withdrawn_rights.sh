@@ -65,7 +65,7 @@ invitation_of_a_group() {
 
 revoked_enrolment() {
     first
-    at 1 invite department shop >for-shop
+    at 1 invite department shop -sharedTrustDomain >for-shop
     id=$(id_of department)
     set_up 2 join <for-shop
     prints enrolment at 1 invite list
@@ -274,7 +274,7 @@ revoked_root() {
 
 false_alarm() {
     first
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     agent=$(at 1 agent list | grep -o 'spiffe://.*')
     at 1 lock -host "$agent" -reason test
@@ -287,7 +287,7 @@ false_alarm() {
 
 revoked_in_a_department() {
     first
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     eventually prints chancery/ at 2 audit search -log checkpoints -output json
     at 2 backup save -file shop.backup
@@ -298,7 +298,7 @@ revoked_in_a_department() {
     stop 2
     chancery cluster rejoin -config 2/chancery.toml -yes
     prints 'removed from the trust bundle' chancery backup restore -config 2/chancery.toml -file shop.backup
-    at 1 invite department shop | set_up 2 join
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
     distrusts
     eventually verifies 2 shop/api

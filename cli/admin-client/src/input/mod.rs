@@ -143,8 +143,17 @@ impl UnknownFields {
 /// # Errors
 /// The question cannot be printed.
 pub fn confirms(question: &str, host: &mut Host<'_>) -> Result<bool, CliError> {
+    let answer = ask(&format!("{question} [y/N]"), host)?;
+    Ok(matches!(answer.as_str(), "y" | "yes"))
+}
+
+/// Asks a question on standard error, and returns the next line of standard input in lower case.
+///
+/// # Errors
+/// The question cannot be printed.
+pub fn ask(question: &str, host: &mut Host<'_>) -> Result<String, CliError> {
     const ANSWER_BYTES_MAX: u64 = 64;
-    host.err(&format!("{question} [y/N] "))?;
+    host.err(&format!("{question} "))?;
     let (mut answer, mut byte) = (Vec::new(), [0]);
     let mut stdin = (&mut *host.stdin).take(ANSWER_BYTES_MAX);
     while stdin.read_exact(&mut byte).is_ok() && byte != *b"\n" {
@@ -153,10 +162,7 @@ pub fn confirms(question: &str, host: &mut Host<'_>) -> Result<bool, CliError> {
     if byte != *b"\n" {
         host.err("\n")?;
     }
-    Ok(matches!(
-        answer.trim_ascii().to_ascii_lowercase().as_slice(),
-        b"y" | b"yes"
-    ))
+    Ok(String::from_utf8_lossy(answer.trim_ascii()).to_ascii_lowercase())
 }
 
 /// Prints warnings to standard error.

@@ -9,6 +9,7 @@ use chancery_api::chancery::department::v1::{
 use chancery_api::spire::api::server::entry::v1::BatchCreateEntryRequest;
 use chancery_api::spire::api::types::Bundle;
 
+use super::long_lists::progress as at_terminal;
 use super::refused;
 use crate::testing::{Answer, FakeServer};
 
@@ -133,7 +134,7 @@ Federates with : other.org, the whole estate
 Longest TTL    : 1h
 Entries        : 12 of 100
 Agents         : 4 of 10, including 1 unused join token
-Signatures     : 7 of 50 per second, on the node that answered
+Signatures     : 7 of 50 per second per server, on the server that answered
 ";
     assert_eq!(server.run("department show payments").out, expected);
     let json = server.run("department show payments -output json").out;
@@ -221,6 +222,24 @@ fn department_suspend_names_nodes_that_have_not_confirmed() {
         server.run("department delete payments").out,
         "Deleted the department payments.\n"
     );
+}
+
+#[test]
+fn invite_department_that_is_new_asks_for_its_kind() {
+    let missing = || Answer::refusal(GET, 5, "not found");
+    let server = FakeServer::start([missing()]);
+    let said = at_terminal(&server, "invite department payments", "\n", false);
+    assert!(said.contains("Type isolated or shared"), "{said}");
+    assert!(said.contains("add -isolated"), "{said}");
+
+    let server = FakeServer::start([
+        missing(),
+        Answer::ok(CREATE, &payments()),
+        Answer::ok("/chancery.invite.v1.Invitations/CreateInvitation", &()),
+    ]);
+    at_terminal(&server, "invite department payments", "Shared\n", false);
+    let sent: CreateDepartmentRequest = server.request(1);
+    assert_eq!(sent.department.unwrap().trust_domain, "");
 }
 
 #[test]

@@ -41,7 +41,12 @@ fn created(codes: &[i32]) -> Answer {
 }
 
 /// Runs a command line whose standard error is a terminal, and returns what it wrote there.
-fn progress(server: &FakeServer, line: &str, input: &str, stdout_is_file: bool) -> String {
+pub(super) fn progress(
+    server: &FakeServer,
+    line: &str,
+    input: &str,
+    stdout_is_file: bool,
+) -> String {
     let mut err = Vec::new();
     let mut host = Host {
         stdin: &mut input.as_bytes(),

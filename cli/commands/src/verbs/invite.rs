@@ -3,18 +3,21 @@
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::pages::Pages;
-use chancery_admin_client::session::{Common, Session, request};
-use chancery_admin_client::text;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::{estate, input, text};
 use chancery_api::chancery::cluster::v1::StatusRequest;
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::department::v1::departments_client::DepartmentsClient;
-use chancery_api::chancery::department::v1::{CreateDepartmentRequest, Department, DepartmentName};
+use chancery_api::chancery::department::v1::{
+    CreateDepartmentRequest, Department, ListDepartmentsRequest,
+};
 use chancery_api::chancery::invite::v1 as api;
 use chancery_api::chancery::invite::v1::invitations_client::InvitationsClient;
 use chancery_base::printable;
 use chancery_config::HostPort;
 use clap::{Args, Subcommand};
 
+use super::department::isolated_trust_domain;
 use crate::flags::seconds;
 use crate::view::{Named, View};
 
@@ -56,7 +59,10 @@ pub(crate) enum Verb {
         new: New,
     },
     /// Invites the first server of a department's own cluster; creates the department if it is missing
-    #[command(after_help = "Example:\n  chancery invite department payments")]
+    #[command(after_help = "Examples:\n  \
+        chancery invite department payments -isolated\n  \
+        chancery invite department shop -sharedTrustDomain\n\n\
+        A new department needs one of these two flags. On a terminal, the command asks instead.")]
     Department {
         /// Name of the department
         #[arg(value_name = "NAME")]
@@ -64,6 +70,8 @@ pub(crate) enum Verb {
         /// Number of its servers that may attach within a day
         #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=16))]
         count: u32,
+        #[command(flatten)]
+        kind: DepartmentKind,
         /// The new cluster replaces the department's present one, which is retired when the new one attaches
         #[arg(long)]
         replaces: bool,
@@ -81,7 +89,10 @@ pub(crate) enum Verb {
         /// viewer, auditor, editor, responder or administrator
         #[arg(long, value_name = "ROLE", default_value = "administrator")]
         role: String,
-        /// Department in which the role applies; by default all
+        /// Gives the role in all departments, also in a department's own cluster
+        #[arg(long, conflicts_with = "department")]
+        all: bool,
+        /// Department in which the role applies; by default that of a department's own cluster, and elsewhere all
         #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         department: Option<String>,
         /// Lifetime of the sign-in, at most 90d
@@ -120,8 +131,25 @@ pub(crate) struct New {
     address: Vec<HostPort>,
     #[command(flatten)]
     common: Common,
-    #[arg(skip)]
-    force: bool,
+}
+
+/// The choice for a department with servers of its own.
+#[derive(Debug, Args)]
+pub(crate) struct DepartmentKind {
+    /// The department has a trust domain and a root CA of its own, so its keys cannot sign other teams' IDs
+    #[arg(long)]
+    isolated: bool,
+    /// The department has a prefix in this trust domain, and a CA that can sign any ID of the trust domain
+    #[arg(long = "sharedTrustDomain", conflicts_with = "isolated")]
+    shared_trust_domain: bool,
+}
+
+/// What the command checks or completes before it creates an invitation.
+enum Preparation {
+    None,
+    RefuseRunningServer,
+    EnsureDepartment(DepartmentKind),
+    DefaultToOwnDepartment,
 }
 
 impl Verb {
@@ -138,7 +166,11 @@ impl Verb {
                 replaces,
                 force,
                 new,
-            } => New { force, ..new }.run(
+            } => new.run(
+                match replaces {
+                    Some(1..) if !force => Preparation::RefuseRunningServer,
+                    _ => Preparation::None,
+                },
                 api::CreateInvitationRequest {
                     replaces: replaces.unwrap_or(0),
                     ..of("server", String::new(), count)
@@ -151,6 +183,7 @@ impl Verb {
                 replaces,
                 new,
             } => new.run(
+                Preparation::None,
                 api::CreateInvitationRequest {
                     replaces_name: replaces,
                     ..of("host", name, count)
@@ -160,9 +193,11 @@ impl Verb {
             Self::Department {
                 name,
                 count,
+                kind,
                 replaces,
                 new,
             } => new.run(
+                Preparation::EnsureDepartment(kind),
                 api::CreateInvitationRequest {
                     replaces_name: replaces,
                     ..of("department", name, count)
@@ -172,10 +207,15 @@ impl Verb {
             Self::Admin {
                 name,
                 role,
+                all,
                 department,
                 sign_in_ttl,
                 new,
             } => new.run(
+                match department {
+                    None if !all => Preparation::DefaultToOwnDepartment,
+                    _ => Preparation::None,
+                },
                 api::CreateInvitationRequest {
                     role,
                     department: department.unwrap_or_default(),
@@ -207,6 +247,7 @@ impl New {
     /// Standard output has only the invitation, so that it can go into a pipe.
     fn run(
         self,
+        preparation: Preparation,
         mut message: api::CreateInvitationRequest,
         host: &mut Host<'_>,
     ) -> Result<(), CliError> {
@@ -215,11 +256,17 @@ impl New {
             self.address.iter().map(ToString::to_string).collect(),
         );
         Session::run(&self.common, host, async |session| {
-            if message.kind == "department" {
-                ensure_department(session, &message.name).await?;
-            }
-            if message.replaces != 0 && !self.force {
-                refuse_if_running(session, message.replaces).await?;
+            match preparation {
+                Preparation::None => {}
+                Preparation::RefuseRunningServer => {
+                    refuse_if_running(session, message.replaces).await?;
+                }
+                Preparation::EnsureDepartment(kind) => {
+                    kind.ensure_department(session, &message.name).await?;
+                }
+                Preparation::DefaultToOwnDepartment => {
+                    message.department = own_department(session).await?.unwrap_or_default();
+                }
             }
             let mut client = InvitationsClient::new(session.channel().await?);
             let created = session
@@ -296,26 +343,84 @@ async fn refuse_if_running(session: &mut Session<'_, '_>, id: u64) -> Result<(),
     )))
 }
 
-async fn ensure_department(session: &mut Session<'_, '_>, name: &str) -> Result<(), CliError> {
-    let mut client = DepartmentsClient::new(session.channel().await?);
-    match session
-        .call(client.get_department(request(DepartmentName { name: name.into() })))
-        .await
-    {
-        Err(CliError::Refused(status)) if status.code() == tonic::Code::NotFound => {}
-        found => return found.map(drop),
-    }
-    let department = Some(Department {
-        name: name.into(),
-        ..Default::default()
-    });
-    session
-        .call(client.create_department(request(CreateDepartmentRequest { department })))
+/// The name of the department that the whole cluster belongs to.
+async fn own_department(session: &mut Session<'_, '_>) -> Result<Option<String>, CliError> {
+    let mut client = DepartmentsClient::new(session.channel().await?)
+        .max_decoding_message_size(ANSWER_BYTES_MAX);
+    let list = session
+        .call(client.list_departments(request(ListDepartmentsRequest {})))
         .await?;
-    session.err(&format!(
-        "Created the department {name}; see `chancery department show {name}`.\n\
-         It is not isolated, so its CA can sign any ID of this trust domain.\n"
-    ))
+    Ok(list.own.map(|own| own.name))
+}
+
+impl DepartmentKind {
+    /// Creates the department if it is missing, or checks that it is of the kind that the flags name.
+    async fn ensure_department(
+        &self,
+        session: &mut Session<'_, '_>,
+        name: &str,
+    ) -> Result<(), CliError> {
+        match estate::department(session, name).await {
+            Err(CliError::Refused(status)) if status.code() == tonic::Code::NotFound => {}
+            found => return self.check(&found?),
+        }
+        let trust_domain = match self.choose_isolation(session, name)? {
+            true => isolated_trust_domain(session, name).await?,
+            false => String::new(),
+        };
+        let department = Some(Department {
+            name: name.into(),
+            trust_domain,
+            ..Default::default()
+        });
+        let mut client = DepartmentsClient::new(session.channel().await?);
+        session
+            .call(client.create_department(request(CreateDepartmentRequest { department })))
+            .await?;
+        session.err(&format!(
+            "Created the department {name}; see `chancery department show {name}`.\n"
+        ))
+    }
+
+    fn check(&self, existing: &Department) -> Result<(), CliError> {
+        let (is, flag) = match existing.trust_domain.is_empty() {
+            true if self.isolated => ("shares this trust domain", "-isolated"),
+            false if self.shared_trust_domain => ("is isolated", "-sharedTrustDomain"),
+            _ => return Ok(()),
+        };
+        Err(CliError::Message(format!(
+            "department {} exists and {is}, which cannot change; leave out {flag}, or choose another name",
+            printable(&existing.name)
+        )))
+    }
+
+    /// Neither kind is right for everybody, and the choice cannot be changed. So there is no default.
+    fn choose_isolation(
+        &self,
+        session: &mut Session<'_, '_>,
+        name: &str,
+    ) -> Result<bool, CliError> {
+        if self.isolated || self.shared_trust_domain {
+            return Ok(self.isolated);
+        }
+        if session.stderr_is_terminal() {
+            let question = format!(
+                "The department {name} is new. Choose its kind, which cannot change later:\n  \
+                 isolated  It has a trust domain of its own. Entries must federate with it to trust its workloads.\n  \
+                 shared    It has a prefix in this trust domain. Its CA can sign the IDs of all other teams too.\n\
+                 Type isolated or shared:"
+            );
+            match input::ask(&question, session.host())?.as_str() {
+                "isolated" => return Ok(true),
+                "shared" => return Ok(false),
+                _ => {}
+            }
+        }
+        Err(CliError::Message(format!(
+            "department {name} does not exist; add -isolated to give it a trust domain of its own, or \
+             -sharedTrustDomain to give it a CA that can sign any ID of this trust domain"
+        )))
+    }
 }
 
 pub(super) async fn all_pages(

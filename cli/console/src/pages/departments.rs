@@ -13,7 +13,11 @@ use crate::context::{Context, Problem};
 use crate::html::{self, Tone, badge, chips, counted, meter, muted, plain};
 
 const BINDINGS_MAX: usize = 200;
-const USES: [&str; 3] = ["Entries", "Hosts and join tokens", "Signatures a second"];
+const USES: [&str; 3] = [
+    "Entries",
+    "Hosts and join tokens",
+    "Signatures a second per server",
+];
 
 pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
     let (all, roles) = tokio::join!(all(context), roles(context, ""));

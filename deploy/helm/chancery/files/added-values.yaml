@@ -139,6 +139,7 @@
     externalAddress: ''
     department: {existingSecret: '', prefix: '', isolated: false}
     server: {enabled: true}
+    registrar: {privilegedIDs: []}
     agent: {servers: [], trustBundle: ''}
     monitoring:
       tlsConfig: {server: {}, agent: {}}

@@ -92,6 +92,11 @@ spec:
   ports: [{{ merge (pick $service "port" "nodePort") (last .) | toJson }}]
 {{- end }}
 
+{{/* The value of the label by which the release's registrar knows its resources, also while its class changes. */}}
+{{- define "chancery.ownerLabel" -}}
+release-{{ printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 16 }}
+{{- end }}
+
 {{/* Takes (list $ SPEC). Adds the registrar's class to the spec of a custom resource that has none. With watchClassless, "" stays. */}}
 {{- define "chancery.withClass" -}}
 {{- $spec := deepCopy (last .) }}

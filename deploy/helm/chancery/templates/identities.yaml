@@ -27,7 +27,8 @@
 ---
 apiVersion: {{ $api }}
 kind: {{ $kind }}
-{{ include "chancery.metadataWith" (list (list $ $name "identity") (dict "namespace" "")) }}
+{{- $labels := hasKey $spec "className" | ternary dict (dict "chancery/registrar" (include "chancery.ownerLabel" $)) }}
+{{ include "chancery.metadataWith" (list (list $ $name "identity") (dict "namespace" "" "labels" $labels)) }}
 spec: {{ include "chancery.withClass" (list $ $fields) }}
 {{- end }}
 {{- end }}

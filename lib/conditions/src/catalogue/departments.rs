@@ -17,18 +17,30 @@ kinds! {
         meaning: "A server refused changes in the last minute because a department reached its quota of changes.",
         remedy: "Find who writes with `chancery audit search -department NAME`, or raise the quota with `chancery department update NAME -maxChanges N`.",
         runbook: "reference/departments.md#limits";
-    ADMIN_ID_SHARED: "admin_id_shared", Warning,
+    ADMIN_ID_SHARED: "admin_id_shared", Critical,
         meaning: "An entry gives `admin` or `downstream` rights to a SPIFFE ID of a department. Other entries give the same ID to other processes, so those processes have the rights too.",
         remedy: "Delete the other entries, or give the rights to an ID outside all departments.",
         runbook: "reference/departments.md#roles";
-    ENTRY_REACHES_OTHER_HOSTS: "entry_reaches_other_hosts", Warning,
-        meaning: "An entry's parent is an ID of its department. Through that ID, it reaches hosts that the department may not use, or shared hosts without a required selector. Other teams' processes may receive its SVID.",
-        remedy: "As a cluster administrator, delete the entry or give it another parent. If the department should use these hosts, run `chancery department update NAME -allowParent PATH -requireSelector SELECTOR`.",
+    ENTRY_REACHES_OTHER_HOSTS: "entry_reaches_other_hosts", Critical,
+        meaning: "An entry of a department reaches shared hosts although it lacks a required selector, or reaches hosts that the department may not use through one of the department's IDs. Other teams' processes may receive its SVID.",
+        remedy: "As a cluster administrator, add the selector to the entry, give it another parent, or delete it. If the department should use these hosts, run `chancery department update NAME -allowParent PATH -requireSelector SELECTOR`.",
         runbook: "reference/departments.md#indirect-parents";
+    DEPARTMENT_UNCONFINED: "department_unconfined", Critical,
+        meaning: "A department shares hosts without a required selector, so its entries there can match other teams' processes. These entries keep working, but its editors cannot add any.",
+        remedy: "Name the department's processes with `chancery department update NAME -requireSelector SELECTOR`. If it may match all processes on these hosts, pass `-anyProcess` instead.",
+        runbook: "reference/departments.md#shared-hosts";
+    ID_NAMES_OTHER_NAMESPACE: "id_names_other_namespace", Critical,
+        meaning: "SPIFFE IDs of a department contain `/ns/NAME/`, so they pass Istio's authorization policies for a namespace that the department does not have.",
+        remedy: "Give the entries or swarms other IDs. If the namespace is the department's, run `chancery department update NAME -allowNamespace NAMESPACE` in the cluster that defines the department.",
+        runbook: "reference/departments.md#kubernetes-namespaces-in-ids";
     REGISTRAR_EXCEEDS_LIMITS: "registrar_exceeds_limits", Warning,
-        meaning: "Resources in Kubernetes declare entries that break the limits of their department.",
-        remedy: "Correct the resources or the department. With `enforce_departments`, the registrar does not write such entries.",
+        meaning: "Resources in Kubernetes declare entries that break the limits of their department, or have `admin` or `downstream` without permission. The registrar refuses these entries, except that `enforce_departments = false` lets it break the limits.",
+        remedy: "Correct the resources, the department, or the registrar's `privileged_ids`.",
         runbook: "reference/registrar.md#departments";
+    EXEMPT_RESOURCE_EXCEEDS_LIMITS: "exempt_resource_exceeds_limits", Critical,
+        meaning: "Resources in Kubernetes that an older release has applied break the limits of their department, or have `admin` or `downstream` without permission. They keep working until they are edited.",
+        remedy: "Correct the resources that the cause names. If they are right, raise the department's limits, or add their IDs to the registrar's `privileged_ids`.",
+        runbook: "reference/registrar.md#exempt-resources";
     DEPARTMENT_UNHEALTHY: "department_unhealthy", Warning,
         meaning: "The cluster of a department reports a critical condition.",
         remedy: "Run `chancery cluster children` here, and `chancery cluster status` in that cluster.",

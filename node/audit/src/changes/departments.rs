@@ -30,6 +30,8 @@ pub(super) fn department(root: &str, department: Department) -> Named {
         "max_token_ttl": department.policy().max_token_ttl,
         "max_changes_per_hour": department.policy().max_changes_per_hour,
         "allows_downstream": department.policy().allows_downstream,
+        "any_process": department.policy().any_process,
+        "allowed_namespaces": department.policy().allowed_namespaces,
         "enrolled_entries": department.enrolled,
         "revision": department.revision,
     });

@@ -130,6 +130,8 @@ impl ChangeEvent {
             agents: self.list("agents"),
             max_token_ttl: self.small("max_token_ttl"),
             allows_downstream: self.after["allows_downstream"] == true,
+            any_process: self.after["any_process"] == true,
+            allowed_namespaces: self.list("allowed_namespaces"),
             ..Policy::default()
         };
         let limits = Limits {

@@ -12,7 +12,9 @@ use chancery_base::environment::random;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_common_services::{notice, propagation, sight, status};
 use chancery_department::meter::Meter;
-use chancery_department::{enrol, health, new_members, observe, record, returns, warnings};
+use chancery_department::{
+    enrol, health, new_members, observe, record, returns, separation, warnings,
+};
 use chancery_grpc_service::grpc_service;
 use chancery_inspect::downstream_keys;
 use chancery_issuance::authority::Issuer;
@@ -162,6 +164,7 @@ impl Departments for DepartmentsService {
             page_key: random::<32>().to_vec(),
             ..draft.map_err(Status::invalid_argument)?
         };
+        separation::check_department(&draft, None).map_err(Status::invalid_argument)?;
         let name = draft.name.clone();
         self.write(&request, &name, Command::CreateDepartment(draft))
             .await?;
@@ -217,14 +220,24 @@ impl Departments for DepartmentsService {
         } = request.get_ref();
         self.state.ensure_latest().await?;
         let mut limits = limits.clone().unwrap_or_default();
-        if let Some(stored) = self.state.local().departments().get(name) {
+        let stored = self.state.local().departments().get(name).cloned();
+        if let Some(stored) = &stored {
             record::keep_policy(&mut limits, stored);
         }
         let limits = record::limits(self.issuer.trust_domain(), limits);
+        let limits = limits.map_err(Status::invalid_argument)?;
+        if let Some(stored) = stored {
+            let wanted = Department {
+                limits: limits.clone(),
+                ..(*stored).clone()
+            };
+            separation::check_department(&wanted, Some(&stored))
+                .map_err(Status::invalid_argument)?;
+        }
         let command = Command::UpdateDepartment(UpdateDepartment {
             name: name.clone(),
             revision: *revision,
-            limits: limits.map_err(Status::invalid_argument)?,
+            limits,
         });
         self.write(&request, name, command).await?;
         self.written(&request, name)

@@ -43,6 +43,8 @@ use crate::watch::Watches;
 
 /// Metadata of `ListEntries`: lists only the entries with this SPIFFE path or one below it.
 const PATH_PREFIX: &str = "chancery-path-prefix";
+/// Metadata of `BatchCreateEntry` and `BatchUpdateEntry`: also writes entries that let one team reach another.
+const FORCE: &str = "chancery-force";
 
 pub(crate) struct EntryService {
     state: StateHandle,
@@ -240,16 +242,23 @@ impl Entry for EntryService {
         let actor = actor(&request)?;
         let sight = sight(&self.state, &request)?;
         let wait = watch::requested_wait(request.metadata())?;
+        let author = batch::Author {
+            actor: &actor,
+            sight: &sight,
+            is_forced: request
+                .metadata()
+                .get(FORCE)
+                .is_some_and(|value| value == "true"),
+        };
         let request = request.into_inner();
         batch::check_size(&request.entries)?;
         wait_for_first_bundles(&self.federation, &request.entries).await;
         let mask = request.output_mask.as_ref();
         let results = batch::create(
             &self.state,
-            &actor,
+            &author,
             self.trust_domain(),
             request.entries,
-            &sight,
             mask,
         )
         .await?;
@@ -277,14 +286,21 @@ impl Entry for EntryService {
     ) -> Result<Response<api::BatchUpdateEntryResponse>, Status> {
         let actor = actor(&request)?;
         let sight = sight(&self.state, &request)?;
+        let author = batch::Author {
+            actor: &actor,
+            sight: &sight,
+            is_forced: request
+                .metadata()
+                .get(FORCE)
+                .is_some_and(|value| value == "true"),
+        };
         let request = request.into_inner();
         wait_for_first_bundles(&self.federation, &request.entries).await;
         let results = batch::update(
             &self.state,
-            &actor,
+            &author,
             self.trust_domain(),
             request.entries,
-            &sight,
             request.input_mask.as_ref(),
             request.output_mask.as_ref(),
         )

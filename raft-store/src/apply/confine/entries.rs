@@ -9,7 +9,7 @@ use super::{Confinement, Member, Verdict, outside};
 use crate::command::{Breach, Rule};
 use crate::directory::SERVER_PATH;
 use crate::model::{Department, Entry, Right};
-use crate::reach::ReachSearch;
+use crate::reach::{ReachSearch, check_confined};
 use crate::view::{Table, Txn};
 
 /// Entries below SPIFFE IDs that one command searches for privileged ones. With more, an ID counts as
@@ -55,6 +55,7 @@ impl Confinement {
             let department = member.editing(&entry.spiffe_path)?;
             member.check_parent(txn, department, &entry.parent_path)?;
             let reached = member.check_reach(txn, department, entry)?;
+            member.check_other_teams(txn, department, entry, &reached)?;
             member.check_selectors(txn, department, entry, reached)?;
             department.check_values(entry)?;
             if entry.encoded_len() > ENTRY_BYTES_MAX {
@@ -129,6 +130,33 @@ impl Confinement {
 }
 
 impl Member {
+    /// Checks that the entry can neither match other teams' processes nor pass for one of their namespaces. An
+    /// existing entry that does so can still be changed, if it gains nothing by that.
+    fn check_other_teams(
+        &self,
+        txn: &Txn<'_>,
+        department: &Department,
+        entry: &Entry,
+        reached: &[String],
+    ) -> Verdict {
+        let mut all = self.departments.iter();
+        let namespaces = all.try_for_each(|d| d.check_namespaces(&entry.spiffe_path));
+        let confined = check_confined(department, entry, reached);
+        if namespaces.is_ok() && confined.is_ok() || !txn.is_upgraded()? {
+            return Ok(());
+        }
+        let old = txn.entry(&entry.id)?;
+        let Some(old) = old.filter(|old| old.spiffe_path == entry.spiffe_path) else {
+            return Ok(namespaces.and(confined)?);
+        };
+        let matches_no_more = old.parent_path == entry.parent_path
+            && old.selectors.iter().all(|s| entry.selectors.contains(s));
+        if !matches_no_more {
+            confined?;
+        }
+        Ok(())
+    }
+
     /// Checks that the entry gives no rights beyond the caller's: by its flags, by its SPIFFE ID, or by
     /// the entries below that ID, which its agents receive too.
     fn check_rights(&self, txn: &Txn<'_>, department: &Department, entry: &Entry) -> Verdict {

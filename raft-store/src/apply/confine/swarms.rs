@@ -52,6 +52,10 @@ impl Member {
         if !department.has_name(&draft.name) && department.name != self.own {
             return breach(Rule::Name, &draft.name, 0);
         }
+        if txn.is_upgraded()? {
+            let mut all = self.departments.iter();
+            all.try_for_each(|d| d.check_namespaces_below(&draft.prefix))?;
+        }
         let swarms = txn.swarms()?;
         let own = swarms.iter().filter(|s| department.contains(&s.prefix));
         if own.count() >= Department::SWARMS_MAX {

@@ -40,21 +40,22 @@ async fn attest(cluster: &Cluster, alias: &str) -> anyhow::Result<String> {
 
 #[test]
 fn entry_create_on_shared_hosts_needs_a_selector_at_any_depth() -> anyhow::Result<()> {
-    let (cluster, editor, _) = start("-allowParent /hosts", "")?;
+    let (cluster, editor, _) = start("-allowParent /hosts -anyProcess", "")?;
     let entry = |id: &str, parent: &str, namespace: &str| {
         format!(
             "entry create -entryID a.{id} -spiffeID @/a/{id} -parentID @{parent} -selector k8s:ns:{namespace}"
         )
     };
     editor.ok(&entry("old", "/hosts/1", "b"))?;
-    let said = cluster.says(
-        "department update a -requireSelector k8s:ns:a -requireSelector k8s:ns:a2",
+    cluster.refused(
+        "department create c -allowParent /hosts",
+        "-requireSelector",
+    )?;
+    cluster.refused("department update a -anyProcess=false", "-requireSelector")?;
+    cluster.says(
+        "department update a -anyProcess=false -requireSelector k8s:ns:a -requireSelector k8s:ns:a2",
         "stay in force: a.old",
     )?;
-    ensure!(
-        said.contains("so b can replace") && !said.contains("so a can"),
-        "{said}"
-    );
 
     let needs = "k8s:ns:a or k8s:ns:a2";
     editor.refused(&entry("web", "/hosts/1", "b"), needs)?;
@@ -82,10 +83,9 @@ async fn entry_below_own_id_on_another_teams_host_is_refused_or_reported() -> an
     let (cluster, editor, _) = start("", "")?;
     let host = attest(&cluster, "@/b/host").await?;
     editor.register("-entryID a.early -parentID @/a/api -spiffeID @/a/early")?;
-    cluster.says(
-        &format!("entry create -parentID {host} -spiffeID @/a/api -selector unix:uid:7"),
-        "its entries below /a/api: a.early",
-    )?;
+    let create = format!("entry create -parentID {host} -spiffeID @/a/api -selector unix:uid:7");
+    cluster.refused(&create, "its entries below /a/api: a.early")?;
+    cluster.ok(&format!("{create} -force"))?;
     let said = editor.refused(
         "entry create -parentID @/a/api -spiffeID @/a/late -selector unix:uid:8",
         "reach hosts that department a may not use",
@@ -106,6 +106,40 @@ async fn entry_below_own_id_on_another_teams_host_is_refused_or_reported() -> an
 }
 
 #[tokio::test]
+async fn id_with_another_teams_namespace_is_refused_or_reported() -> anyhow::Result<()> {
+    let (cluster, editor, _) = start("", "")?;
+    let flags =
+        "-entryID a.web -parentID @/a/host -spiffeID @/a/ns/prod/sa/web -selector unix:uid:7";
+    let why = "for the namespace prod";
+    editor.refused(&format!("entry create {flags} -force"), why)?;
+    editor.refused("swarm create a.bots -prefix /a/ns/prod -minter @/a/m", why)?;
+    cluster.refused(&format!("entry create {flags}"), why)?;
+    cluster.ok("department update a -allowNamespace prod")?;
+    editor.ok(&format!("entry create {flags}"))?;
+
+    cluster.ok("department update a -allowNamespace test")?;
+    editor.ok(&format!("entry update {flags} -hint kept"))?;
+    let node = &cluster.nodes()[0];
+    let condition = cluster.condition(node, "id_names_other_namespace").await?;
+    ensure!(condition.to_string().contains("entry a.web"), "{condition}");
+    Ok(())
+}
+
+#[test]
+fn audit_search_in_a_department_with_a_deleted_ones_name_lacks_its_events() -> anyhow::Result<()> {
+    let (cluster, editor, _) = start("", "")?;
+    editor.register("-entryID a.former -parentID @/a/host -spiffeID @/a/former")?;
+    editor.says("audit search -log admin", "a.former")?;
+    cluster.ok("department retire a -yes")?;
+    cluster.ok("department create a")?;
+    cluster.ok("role bind editor -department a -job a")?;
+    editor.register("-entryID a.later -parentID @/a/host -spiffeID @/a/later")?;
+    let events = editor.says("audit search -log admin", "a.later")?;
+    ensure!(!events.contains("a.former"), "{events}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn explain_id_with_a_role_names_its_rights() -> anyhow::Result<()> {
     let (cluster, _, _) = start("", "")?;
     attest(&cluster, "@/host").await?;
@@ -122,7 +156,7 @@ async fn explain_id_with_a_role_names_its_rights() -> anyhow::Result<()> {
 #[tokio::test]
 async fn agent_ban_by_editor_works_for_assigned_hosts_and_not_for_shared_ones() -> anyhow::Result<()>
 {
-    let (cluster, editor, _) = start("-allowParent /hosts", "")?;
+    let (cluster, editor, _) = start("-allowParent /hosts -anyProcess", "")?;
     let (shared, assigned) = (
         attest(&cluster, "@/hosts/1").await?,
         attest(&cluster, "@/elsewhere").await?,
@@ -152,7 +186,7 @@ async fn agent_ban_by_editor_works_for_assigned_hosts_and_not_for_shared_ones() 
 #[tokio::test]
 async fn fetch_jwt_svid_with_another_department_suspended_returns_the_own_token()
 -> anyhow::Result<()> {
-    let (cluster, editor, _) = start("-allowParent /hosts", "")?;
+    let (cluster, editor, _) = start("-allowParent /hosts -anyProcess", "")?;
     let token = cluster.join_token("@/hosts/1")?;
     cluster.register("-entryID a.web -parentID @/hosts/1 -spiffeID @/a/web")?;
     cluster.register("-entryID b.db -parentID @/hosts/1 -spiffeID @/b/db")?;
@@ -195,14 +229,16 @@ async fn fetch_jwt_svid_with_another_department_suspended_returns_the_own_token(
 }
 
 #[tokio::test]
-async fn entry_with_admin_or_downstream_in_a_department_warns_and_obeys_a_suspension()
+async fn entry_with_admin_or_downstream_in_a_department_needs_force_and_obeys_a_suspension()
 -> anyhow::Result<()> {
     let (cluster, editor, _) = start("", "")?;
     editor.register("-entryID a.test -parentID @/a/laptop -spiffeID @/a/deploy")?;
-    cluster.says(
-        "entry create -admin -parentID @/runner -spiffeID @/a/deploy -selector unix:uid:7",
-        "a.test",
-    )?;
+    let flags = "-entryID tool -parentID @/runner -spiffeID @/a/deploy -selector unix:uid:7";
+    cluster.refused(&format!("entry create -admin {flags}"), "a.test")?;
+    cluster.ok(&format!("entry create {flags}"))?;
+    cluster.refused(&format!("entry update -admin {flags}"), "a.test")?;
+    cluster.ok(&format!("entry update -admin {flags} -force"))?;
+    cluster.ok(&format!("entry update -admin {flags} -hint kept"))?;
     let node = &cluster.nodes()[0];
     cluster.condition(node, "admin_id_shared").await?;
 

@@ -28,7 +28,7 @@ fn check(cluster: &Cluster, code: i32, expected: &str) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registrar_refused_edit_applies_earlier_spec_until_it_is_allowed() -> anyhow::Result<()> {
     let api = ApiServer::start().await?;
-    let cluster = start(1, &(registrar(&api, "a") + "enforce_departments = true"))?;
+    let cluster = start(1, &registrar(&api, "a"))?;
     let node = &cluster.nodes()[0];
     cluster.json(
         node,
@@ -38,6 +38,7 @@ async fn registrar_refused_edit_applies_earlier_spec_until_it_is_allowed() -> an
             "pay",
             "-allowParent",
             "/spire/agent/k8s_psat/a",
+            "-anyProcess",
             "-dnsSuffix",
             "pay.test",
         ],
@@ -64,6 +65,32 @@ async fn registrar_refused_edit_applies_earlier_spec_until_it_is_allowed() -> an
         &["department", "update", "pay", "-dnsSuffix", "bank.test"],
     )?;
     until_entries(node, &["/pay/v2/new:"]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn registrar_admin_rule_works_only_if_an_older_release_applied_it() -> anyhow::Result<()> {
+    let api = ApiServer::start().await?;
+    let cluster = start(1, &registrar(&api, "a"))?;
+    let node = &cluster.nodes()[0];
+    let mut admin = rule_below("/ops");
+    admin["spec"]["admin"] = true.into();
+    api.send("clusterspiffeids", "ADDED", admin.clone());
+    until_patch(&api, "rule/status", "privileged_ids").await?;
+    until_entries(node, &[]).await?;
+    api.send("clusterspiffeids", "DELETED", admin.clone());
+
+    admin["metadata"]["generation"] = 1.into();
+    admin["status"] = json!({"observedGeneration": 1, "lastValidSpec": admin["spec"].to_string()});
+    api.send("clusterspiffeids", "ADDED", admin);
+    api.send("pods", "ADDED", pod(&api, "new"));
+    let entries = until_entries(node, &["/ops/new:", "/ops/valid:"]).await?;
+    ensure!(entries.iter().all(|entry| entry.admin), "{entries:?}");
+    let condition = cluster
+        .condition(node, "exempt_resource_exceeds_limits")
+        .await?
+        .to_string();
+    ensure!(condition.contains("clusterspiffeids/rule"), "{condition}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -72,7 +72,7 @@ struct LimitFlags {
     /// A domain that DNS names of its entries may be in; may be repeated. A new department has none
     #[arg(long = "dnsSuffix", value_name = "DOMAIN")]
     dns_suffixes: Vec<String>,
-    /// A path or SPIFFE ID outside the department that its entries may have as parent, with all IDs below it; may be repeated
+    /// A path or SPIFFE ID outside the department that its entries may have as parent, with all IDs below it; may be repeated. It needs -requireSelector or -anyProcess
     #[arg(long = "allowParent", value_name = "PATH")]
     allowed_parents: Vec<String>,
     /// A trust domain that its entries may federate with; may be repeated
@@ -90,19 +90,25 @@ struct LimitFlags {
     /// Maximum number of agents and unused join tokens together; 1000 for a new department
     #[arg(long = "maxAgents", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_agents: Option<u32>,
-    /// Maximum number of signatures per second on each server; 1000 for a new department
+    /// Maximum number of signatures per second per server; 1000 for a new department
     #[arg(long = "maxSignatures", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_signatures: Option<u32>,
     /// Entries below an allowed parent need one of these selectors, such as k8s:ns:payments; with PATH= only below that parent; may be repeated
     #[arg(long = "requireSelector", value_name = "[PATH=]SELECTOR")]
     required_selectors: Vec<String>,
+    /// Allows its entries to match any process below an allowed parent without a required selector, also other teams' processes; =false turns it off
+    #[arg(long = "anyProcess", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    any_process: Option<bool>,
+    /// A Kubernetes namespace that its IDs may name as /ns/NAME/, besides those of its required selectors, or * for all; may be repeated
+    #[arg(long = "allowNamespace", value_name = "NAME")]
+    allowed_namespaces: Vec<String>,
     /// Gives it the agents below this path, or with this node selector; may be repeated
     #[arg(long = "agents", value_name = "PATH-OR-SELECTOR")]
     agents: Vec<String>,
     /// Longest lifetime of a join token; 0s for no limit, as in a new department
     #[arg(long = "maxTokenTTL", value_name = "DURATION", value_parser = seconds)]
     max_token_ttl: Option<u32>,
-    /// Maximum number of changes per hour on each server; by default twice -maxEntries, and at least 20000
+    /// Maximum number of changes per hour per server; by default twice -maxEntries, and at least 20000
     #[arg(long = "maxChanges", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_changes: Option<u32>,
     /// Allows its own cluster to add downstream servers, whose CAs can sign any SPIFFE ID; =false turns it off
@@ -115,7 +121,7 @@ impl Create {
         let given = self.trust_domain.as_deref().map(without_scheme);
         let trust_domain = match given.filter(|name| !name.is_empty()) {
             Some(name) => name,
-            None if self.isolated => format!("{}.{}", self.name, own_trust_domain(session).await?),
+            None if self.isolated => isolated_trust_domain(session, &self.name).await?,
             None => String::new(),
         };
         let department = Some(Department {
@@ -202,6 +208,8 @@ impl LimitFlags {
             max_token_ttl: self.max_token_ttl.unwrap_or(old.max_token_ttl),
             max_changes_per_hour: self.max_changes.unwrap_or(old.max_changes_per_hour),
             allows_downstream: self.allows_downstream.unwrap_or(old.allows_downstream),
+            any_process: self.any_process.unwrap_or(old.any_process),
+            allowed_namespaces: values(&self.allowed_namespaces).unwrap_or(old.allowed_namespaces),
         };
         (before.is_some() || new != Policy::default()).then_some(new)
     }
@@ -238,11 +246,15 @@ fn without_scheme(trust_domain: &str) -> String {
         .to_owned()
 }
 
-async fn own_trust_domain(session: &mut Session<'_, '_>) -> Result<String, CliError> {
+/// The default trust domain of an isolated department.
+pub(crate) async fn isolated_trust_domain(
+    session: &mut Session<'_, '_>,
+    name: &str,
+) -> Result<String, CliError> {
     let mut client = BundleClient::new(session.channel().await?);
     let output_mask = Some(BundleMask::default());
     let bundle = session
         .call(client.get_bundle(request(GetBundleRequest { output_mask })))
         .await?;
-    Ok(bundle.trust_domain)
+    Ok(format!("{name}.{}", bundle.trust_domain))
 }

@@ -16,6 +16,8 @@ use chancery_api::chancery::department::v1::{
 use chancery_base::printable;
 use clap::{Args, Subcommand};
 
+pub(super) use self::limits::isolated_trust_domain;
+
 /// The name that stands for all trust domains of the estate, wherever one can federate.
 pub(crate) const ESTATE: &str = "estate.invalid";
 

@@ -37,7 +37,7 @@ pub(super) fn department(department: &Department, paint: Paint) -> String {
         ),
     ];
     let [mut entries, mut agents, mut signatures] = quotas(department);
-    signatures.push_str(" per second");
+    signatures.push_str(" per second per server");
     match &department.usage {
         Some(usage) => {
             let tokens = usize::try_from(usage.join_tokens).unwrap_or(usize::MAX);
@@ -47,7 +47,7 @@ pub(super) fn department(department: &Department, paint: Paint) -> String {
                     text::count(tokens, "unused join token", "unused join tokens")
                 );
             }
-            signatures.push_str(", on the node that answered");
+            signatures.push_str(", on the server that answered");
         }
         None => {
             for quota in [&mut entries, &mut agents, &mut signatures] {
@@ -88,7 +88,7 @@ pub(super) fn list(list: &ListDepartmentsResponse, paint: Paint) -> String {
         "STATE",
         "ENTRIES",
         "AGENTS",
-        "SIGNATURES/S",
+        "SIGNATURES/S PER SERVER",
         "CLUSTERS",
     ];
     let mut page = match list.departments.is_empty() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chancery_admin_client::error::CliError;
-use chancery_admin_client::session::{Common, Session, request};
+use chancery_admin_client::session::{Common, Session};
 use chancery_api::spire::api::server::entry::v1::BatchCreateEntryRequest;
 use chancery_api::spire::api::types::{Entry, Spiffeid, entry::AdditionalAttributes};
 use chancery_base::duration::format_duration;
@@ -67,7 +67,7 @@ impl Create {
         super::warn_of_selectors(&entries, session)?;
         let mut client = client(session).await?;
         let sent = parts::send(session, entries, async |session, entries| {
-            let mut request = request(BatchCreateEntryRequest {
+            let mut request = self.fields.request(BatchCreateEntryRequest {
                 entries: entries.clone(),
                 output_mask: None,
             });

@@ -1,8 +1,10 @@
 //! The common flags of `entry create` and `entry update`.
 
 use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::request;
 use chancery_api::spire::api::types::{Entry, Spiffeid, entry::AdditionalAttributes};
 use clap::Args;
+use tonic::metadata::AsciiMetadataValue;
 
 use crate::filter;
 use crate::verbs::department::ESTATE;
@@ -54,6 +56,9 @@ pub(super) struct Fields {
     /// A selector, type:value; may be repeated. At least one is required without -data
     #[arg(long, value_name = "SELECTOR")]
     pub(super) selector: Vec<String>,
+    /// Also writes an entry that gives a department's editors further rights, another team's host or another team's namespace
+    #[arg(long)]
+    force: bool,
     /// SPIFFE ID of a trust domain to federate with; may be repeated
     #[arg(long = "federatesWith", value_name = "ID")]
     federates_with: Vec<String>,
@@ -86,6 +91,16 @@ pub(super) struct Fields {
 }
 
 impl Fields {
+    /// The request that writes entries.
+    pub(super) fn request<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = request(message);
+        if self.force {
+            let value = AsciiMetadataValue::from_static("true");
+            request.metadata_mut().insert("chancery-force", value);
+        }
+        request
+    }
+
     /// The trust domains to federate with.
     pub(super) fn federates_with(&self) -> Vec<String> {
         let estate = self.federates_with_estate.then(|| ESTATE.to_owned());

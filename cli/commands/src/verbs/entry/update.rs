@@ -60,7 +60,7 @@ impl Update {
         super::warn_of_selectors(&entries, session)?;
         let mut client = client(session).await?;
         let sent = parts::send(session, entries, async |session, entries| {
-            let call = client.batch_update_entry(request(BatchUpdateEntryRequest {
+            let call = client.batch_update_entry(self.fields.request(BatchUpdateEntryRequest {
                 entries: entries.clone(),
                 input_mask: None,
                 output_mask: None,

@@ -11,7 +11,7 @@ use chancery_common_services::{propagation, status};
 use chancery_raft_store::command::{
     Actor, ApplySet, RefusedChange, Rule, SetAction, SetChange, SetObject, SetOutcome,
 };
-use chancery_raft_store::model::Swarm;
+use chancery_raft_store::model::{Department, Swarm};
 use chancery_raft_store::{Command, Directory, Outcome, Proposal, Refusal};
 use chancery_swarm_services as swarm;
 use prost::Message as _;
@@ -133,7 +133,7 @@ impl Call<'_> {
             } else {
                 OTHER_WEIGHT
             };
-            match object.and_then(|object| self.change(permit, action, object)) {
+            match object.and_then(|object| self.change(permit, &planned, action, object)) {
                 Ok(change) => changes.push(change),
                 Err(problem) => problems.push(api::Problem {
                     position,
@@ -155,6 +155,7 @@ impl Call<'_> {
     fn change(
         &self,
         permit: &Permit,
+        planned: &[Arc<Department>],
         action: SetAction,
         mut object: SetObject,
     ) -> Result<SetChange, api::Problem> {
@@ -169,7 +170,7 @@ impl Call<'_> {
         if action != SetAction::Delete {
             let directory = self.service.state.local();
             let stored = self.stored(&directory, &object.row_key());
-            self.check_object(&directory, &object, stored.as_ref())?;
+            self.check_object(&directory, planned, &object, stored.as_ref())?;
         }
         if let (SetObject::Department(draft), SetAction::Create) = (&mut object, action) {
             draft.page_key = random::<32>().to_vec();
@@ -213,10 +214,13 @@ fn explained(command: &ApplySet, refused: &RefusedChange) -> (Status, api::Probl
     let (field, status, missing) = match (result.refusal(), &result.breach, object) {
         (_, Some(breach), object) => {
             let field = match (breach.rule(), object) {
-                (Rule::Prefix | Rule::Privileged, Some((_, SetObject::Swarm(_)))) => "prefix",
+                (
+                    Rule::Prefix | Rule::Privileged | Rule::Namespace,
+                    Some((_, SetObject::Swarm(_))),
+                ) => "prefix",
                 (Rule::Prefix | Rule::Subject, Some((_, SetObject::Binding(_)))) => "subject",
-                (Rule::Prefix | Rule::Privileged, _) => "spiffe_id",
-                (Rule::Parent, _) => "parent_id",
+                (Rule::Prefix | Rule::Privileged | Rule::Namespace, _) => "spiffe_id",
+                (Rule::Parent | Rule::Unconfined, _) => "parent_id",
                 (Rule::NodeAlias, _) => "node",
                 (Rule::Selector, _) => "selectors",
                 (Rule::Downstream, _) => "downstream",

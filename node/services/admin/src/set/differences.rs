@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{SHA256, digest};
 use chancery_api::chancery::set::v1 as api;
 use chancery_common_services::batch::ResponseBudget;
-use chancery_department::warnings;
+use chancery_department::{separation, warnings};
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Breach, Rule, SetObject};
 use chancery_raft_store::directory::EntryOwners;
@@ -89,7 +89,7 @@ impl Call<'_> {
     ) -> Result<Compared, api::Problem> {
         let (directory, row_key) = (self.service.state.local(), wanted.row_key());
         let stored = self.stored(&directory, &row_key);
-        self.check_object(&directory, &wanted, stored.as_ref())?;
+        self.check_object(&directory, planned, &wanted, stored.as_ref())?;
         let mut difference = api::Difference {
             name: wanted.name(),
             exists: stored.is_some(),
@@ -170,6 +170,7 @@ impl Call<'_> {
     pub(super) fn check_object(
         &self,
         directory: &Directory,
+        planned: &[Arc<Department>],
         wanted: &SetObject,
         stored: Option<&SetObject>,
     ) -> Result<(), api::Problem> {
@@ -189,6 +190,9 @@ impl Call<'_> {
                     format!("such entries belong to {manager}, so a set cannot have them"),
                 ));
             }
+        }
+        if self.sight.is_administrator() {
+            check_separation(directory, planned, wanted, stored)?;
         }
         if let (SetObject::Swarm(draft), None) = (wanted, stored)
             && !self.sight.is_whole()
@@ -225,6 +229,33 @@ impl Call<'_> {
                 }),
             _ => Ok(()),
         }
+    }
+}
+
+fn check_separation(
+    directory: &Directory,
+    planned: &[Arc<Department>],
+    wanted: &SetObject,
+    stored: Option<&SetObject>,
+) -> Result<(), api::Problem> {
+    match wanted {
+        SetObject::Department(wanted) => {
+            let stored = match stored {
+                Some(SetObject::Department(stored)) => Some(stored),
+                _ => None,
+            };
+            separation::check_department(wanted, stored)
+                .map_err(|why| problem("allowed_parents", why))
+        }
+        SetObject::Entry(wanted) => {
+            let stored = match stored {
+                Some(SetObject::Entry(stored)) => Some(stored),
+                _ => None,
+            };
+            separation::check_entry(directory, planned, wanted, stored)
+                .map_err(|why| problem("spiffe_id", why))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -30,7 +30,8 @@ pub(super) fn problem(field: &str, message: impl ToString) -> api::Problem {
 
 /// The errors of the other services name their field in words.
 fn invalid(message: &str) -> api::Problem {
-    const FIELDS: [(&str, &str); 24] = [
+    const FIELDS: [(&str, &str); 25] = [
+        ("allowed namespace", "allowed_namespaces"),
         ("required selector", "required_selectors"),
         ("rule for agents", "agents"),
         ("parent ID", "parent_id"),

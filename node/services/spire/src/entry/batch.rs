@@ -9,6 +9,7 @@ use chancery_cluster::state_handle::{StateHandle, breach_status};
 use chancery_common_services::batch::{Batch, check_response_size};
 use chancery_common_services::page::{self, RESPONSE_BYTES_MAX};
 use chancery_common_services::status::{self, Subject};
+use chancery_department::separation;
 use chancery_department::sight::Sight;
 use chancery_identity::entry::EntryId;
 use chancery_identity::id::TrustDomain;
@@ -27,6 +28,31 @@ use super::convert;
 /// status, and their tags.
 const ITEM_OVERHEAD: usize = 128;
 
+/// Who creates or updates entries.
+pub(super) struct Author<'a> {
+    pub(super) actor: &'a Actor,
+    pub(super) sight: &'a Sight,
+    /// An administrator accepts that an entry lets one team reach another.
+    pub(super) is_forced: bool,
+}
+
+impl Author<'_> {
+    /// `apply` has stricter rules for the members of departments.
+    fn needs_check(&self) -> bool {
+        self.sight.is_administrator() && !self.is_forced
+    }
+}
+
+fn check_separation(
+    directory: &Directory,
+    wanted: &Entry,
+    stored: Option<&Entry>,
+) -> Result<(), Status> {
+    separation::check_entry(directory, &[], wanted, stored).map_err(|why| {
+        Status::failed_precondition(format!("{why}. To write it all the same, add -force"))
+    })
+}
+
 /// Rejects a batch whose response would be too large for clients, before anything is written.
 pub(super) fn check_size(entries: &[types::Entry]) -> Result<(), Status> {
     let bytes: usize = entries
@@ -38,15 +64,18 @@ pub(super) fn check_size(entries: &[types::Entry]) -> Result<(), Status> {
 
 pub(super) async fn create(
     state: &StateHandle,
-    actor: &Actor,
+    author: &Author<'_>,
     trust_domain: &TrustDomain,
     entries: Vec<types::Entry>,
-    sight: &Sight,
     mask: Option<&types::EntryMask>,
 ) -> Result<Vec<Created>, Status> {
+    let Author { actor, sight, .. } = *author;
     let batch = Batch::validate(entries, |entry| {
         let has_id = !entry.id.is_empty();
         let draft = convert::draft(trust_domain, entry)?;
+        if author.needs_check() {
+            check_separation(&state.local(), &draft, None)?;
+        }
         match has_id && !sight.is_whole() {
             true => check_own_id(&state.local(), sight, draft),
             false => Ok(draft),
@@ -76,15 +105,22 @@ fn check_own_id(directory: &Directory, sight: &Sight, draft: Entry) -> Result<En
 
 pub(super) async fn update(
     state: &StateHandle,
-    actor: &Actor,
+    author: &Author<'_>,
     trust_domain: &TrustDomain,
     entries: Vec<types::Entry>,
-    sight: &Sight,
     input_mask: Option<&types::EntryMask>,
     output_mask: Option<&types::EntryMask>,
 ) -> Result<Vec<Updated>, Status> {
     let ids: Vec<_> = entries.iter().map(|entry| entry.id.to_string()).collect();
-    let batch = Batch::validate(entries, |e| convert::update(trust_domain, e, input_mask));
+    let Author { actor, sight, .. } = *author;
+    let batch = Batch::validate(entries, |entry| {
+        let update = convert::update(trust_domain, entry, input_mask)?;
+        let directory = state.local();
+        if let Some(stored) = directory.entry(&update.id).filter(|_| author.needs_check()) {
+            check_separation(&directory, &update.onto(stored), Some(stored))?;
+        }
+        Ok(update)
+    });
     let message = |entry: &Entry| convert::message(trust_domain, entry, output_mask);
     check_response_size(response_bytes(
         &state.local(),

@@ -1,0 +1,156 @@
+//! Refuses the writes of administrators that would let one team reach another. `apply` confines the members of
+//! departments.
+//!
+//! An object that has such a fault already can still be changed. A condition reports it.
+
+use std::sync::Arc;
+
+use chancery_raft_store::Directory;
+use chancery_raft_store::model::{Department, Entry};
+
+/// Entries that one message names.
+const NAMED_MAX: usize = 3;
+
+/// Checks a department as it is to be.
+///
+/// # Errors
+/// It would share further hosts without a required selector.
+pub fn check_department(wanted: &Department, stored: Option<&Department>) -> Result<(), String> {
+    let is_new = |parent: &&String| stored.is_none_or(|old| !old.is_unconfined_on(parent));
+    match wanted.unconfined_parents().find(is_new) {
+        Some(parent) => Err(format!(
+            "department {} could give its identities to other teams' processes on the hosts of {parent}; name its \
+             own processes with -requireSelector (required_selectors in a file), or allow all with -anyProcess \
+             (any_process)",
+            wanted.name
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Checks an entry as it is to be. `planned` are departments that change together with it.
+///
+/// # Errors
+/// What the entry would give to a department, with the entries that it concerns.
+pub fn check_entry(
+    directory: &Directory,
+    planned: &[Arc<Department>],
+    wanted: &Entry,
+    stored: Option<&Entry>,
+) -> Result<(), String> {
+    let (departments, path) = (directory.departments(), &wanted.spiffe_path);
+    let stored = stored.filter(|old| old.spiffe_path == *path);
+    let department = planned.iter().find(|department| department.contains(path));
+    let department = department.or_else(|| departments.of_path(path));
+    if stored.is_none() {
+        let mut all = department.into_iter().chain(departments.own());
+        all.try_for_each(|department| department.check_namespaces(path))
+            .map_err(|breach| breach.to_string())?;
+    }
+    let gains_right =
+        stored.is_none_or(|old| wanted.admin && !old.admin || wanted.downstream && !old.downstream);
+    if gains_right && let Some(why) = shared_rights(directory, wanted) {
+        return Err(format!(
+            "{why}; delete those entries, or use an ID outside all departments"
+        ));
+    }
+    let is_moved = stored.is_none_or(|old| old.parent_path != wanted.parent_path);
+    match department.filter(|_| is_moved) {
+        Some(department) => check_entries_below(directory, department, wanted),
+        None => Ok(()),
+    }
+}
+
+/// Which other entries get the rights of this one, if they may be those of a department's editors.
+pub(crate) fn shared_rights(directory: &Directory, entry: &Entry) -> Option<String> {
+    let flag = [(entry.admin, "admin"), (entry.downstream, "downstream")]
+        .into_iter()
+        .find(|(is_set, _)| *is_set)?
+        .1;
+    let (departments, path) = (directory.departments(), &entry.spiffe_path);
+    let department = departments.of_path(path).or(departments.own())?;
+    let others = directory
+        .entries_named(path)
+        .filter(|other| !other.admin && !other.downstream && other.id != entry.id);
+    Some(format!(
+        "`{flag}` on {path} also applies to the processes of these entries of department {}: {}",
+        department.name,
+        ids(others.map(|other| &**other))?
+    ))
+}
+
+/// The entry's host also receives the entries below its ID, which editors may have created.
+fn check_entries_below(
+    directory: &Directory,
+    department: &Department,
+    entry: &Entry,
+) -> Result<(), String> {
+    let (name, path) = (&department.name, &entry.spiffe_path);
+    let below = || {
+        let children = directory.entries_of_parent_after(path, 0);
+        children
+            .filter(|child| department.contains(&child.spiffe_path))
+            .map(|child| &**child)
+    };
+    let Some(all) = ids(below()) else {
+        return Ok(());
+    };
+    if directory.is_on_foreign_host(department, entry) {
+        return Err(format!(
+            "department {name} may not use this host, but the host would also receive its entries below {path}: \
+             {all}; delete those entries, or allow the host with `chancery department update {name} -allowParent`"
+        ));
+    }
+    let parents = directory.above(&Arc::new(entry.clone())).paths;
+    let lacks_selector = |child: &&Entry| {
+        parents.iter().any(|parent| {
+            department.is_unconfined_on(parent)
+                || department.check_selectors(parent, child).is_err()
+        })
+    };
+    match ids(below().filter(lacks_selector)) {
+        Some(ids) => Err(format!(
+            "this shared host would also receive entries of department {name} below {path} that lack a required \
+             selector: {ids}; add the selector to those entries"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The IDs of the first few entries; `None` if there are no entries.
+pub(crate) fn ids<'a>(entries: impl Iterator<Item = &'a Entry>) -> Option<String> {
+    let mut ids: Vec<_> = entries
+        .take(NAMED_MAX + 1)
+        .map(|entry| entry.id.as_str())
+        .collect();
+    if let Some(more) = ids.get_mut(NAMED_MAX) {
+        *more = "and more";
+    }
+    (!ids.is_empty()).then(|| ids.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn check_department_refuses_only_further_hosts_without_a_selector() {
+        let sharing = |parents: &[&str]| {
+            let mut department = Department {
+                prefix: "/pay".into(),
+                ..Department::default()
+            };
+            department.limits.allowed_parents = parents.iter().map(ToString::to_string).collect();
+            department
+        };
+        let old = sharing(&["/hosts"]);
+        assert!(check_department(&old, None).is_err());
+        assert_eq!(check_department(&old, Some(&old)), Ok(()));
+        assert_eq!(
+            check_department(&sharing(&["/hosts/1"]), Some(&old)),
+            Ok(())
+        );
+        let more = check_department(&sharing(&["/hosts", "/more"]), Some(&old));
+        assert!(more.is_err_and(|why| why.contains("hosts of /more")));
+    }
+}
