@@ -538,7 +538,7 @@ fn set_federated_bundles_stores_wit_authorities() {
 
 #[test]
 fn apply_set_that_deletes_a_relationship_ends_the_trust_and_keeps_the_entries() {
-    use chancery_raft_store::command::{ApplySet, SetAction, SetChange, SetObject};
+    use chancery_raft_store::command::{ApplySet, CreateEntries, SetAction, SetChange, SetObject};
 
     let mut world = World::new();
     let partner = draft(

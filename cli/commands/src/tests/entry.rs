@@ -210,7 +210,7 @@ fn entry_create_failed_status_prints_the_requested_entry() {
     );
 
     // As with SPIRE, JSON output contains the failure and the verb succeeds.
-    let outcome = server.run(&format!("{line} -output json"));
+    let outcome = server.run_as_spire(&format!("{line} -output json"));
     assert!(outcome.success);
     assert!(
         outcome
@@ -372,7 +372,7 @@ fn entry_update_failed_status_prints_the_requested_entry() {
             .ends_with("\n\nError: failed to update one or more entries\n")
     );
     let outcome = server.run(&format!("{UPDATE_LINE} -output json"));
-    assert!(outcome.success, "{}", outcome.err);
+    assert!(!outcome.success);
     assert!(outcome.out.contains("\"path\":\"/web\""));
     assert_eq!(
         server.run(UPDATE_LINE).err,

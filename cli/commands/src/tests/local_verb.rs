@@ -19,7 +19,7 @@ fn run_local_verb_is_handed_over_with_its_flags() {
             "cluster rejoin -config a -yes",
             "ClusterRejoin(ClusterRejoin { config: \"a\", yes: true",
         ),
-        ("cluster recover -config a", "ClusterRecover("),
+        ("cluster recover -config a -dryRun", "ClusterRecover("),
         (
             "backup inspect -file a",
             "BackupInspect(BackupFile { file: \"a\", output: Pretty",

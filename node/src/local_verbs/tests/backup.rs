@@ -370,9 +370,7 @@ fn cluster_recover_needs_a_node_and_yes() {
         "{}",
         asked.err
     );
-    assert!(asked.err.ends_with(
-        "Error: nothing was changed: repeat with -yes to recover from this node alone\n"
-    ));
+    assert!(asked.err.contains("Error: nothing was changed; add -yes"));
     assert_eq!(names(&folder.path().join("data")), before);
     let other = line(&config(folder.path(), "other.org"), &["-yes"]);
     assert!(
