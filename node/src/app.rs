@@ -48,7 +48,7 @@ use anyhow::Context as _;
 use chancery_audit::Audit;
 use chancery_base::environment::Stopwatch;
 use chancery_base::log_file::LogFile;
-use chancery_base::process::no_core_dumps;
+use chancery_base::process::keep_memory_off_disk;
 use chancery_cluster::formation::VERSION;
 use chancery_conditions::catalogue::members::NOT_ISSUING;
 use chancery_conditions::log_upkeep;
@@ -137,7 +137,7 @@ pub fn run(
     config
         .tls
         .install(chancery_telemetry::names::TLS_HANDSHAKES);
-    no_core_dumps();
+    keep_memory_off_disk();
     for warning in warnings {
         tracing::warn!(key = warning.path, "configuration: {warning}");
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use chancery_base::environment::Stopwatch;
-use chancery_base::process::no_core_dumps;
+use chancery_base::process::keep_memory_off_disk;
 use chancery_base::service_manager::ServiceManager;
 use chancery_conditions::log_upkeep;
 use clap::Args;
@@ -84,7 +84,7 @@ impl Run {
         for warning in &loaded.warnings {
             tracing::warn!("configuration: {warning}");
         }
-        no_core_dumps();
+        keep_memory_off_disk();
         if flags.join_token.is_some() {
             tracing::warn!(
                 "-joinToken: others on this host can read the token; use -joinTokenFile"

@@ -1,11 +1,34 @@
 //! Settings of the process for programs with keys in memory and many connections.
 
+use std::path::Path;
+
+use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{
     DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
 };
 
-/// Disables core dumps, which would write keys to disk.
-pub fn no_core_dumps() {
+/// Keeps keys out of core dumps, and out of swap where the unit's `MemorySwapMax=0` has no effect.
+pub fn keep_memory_off_disk() {
+    no_core_dumps();
+    let is_service = std::env::var_os("INVOCATION_ID").is_some();
+    let has_cgroup_v2 = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+    // With a limit, allocations would fail once the process has reached it.
+    let is_unlimited = getrlimit(Resource::Memlock).current.is_none();
+    if is_service
+        && !has_cgroup_v2
+        && is_unlimited
+        && let Err(error) = lock_memory()
+    {
+        tracing::warn!(%error, "cannot lock the memory of the process, so keys may be written to swap");
+    }
+}
+
+/// Locks each page when it is first used, so that reserved memory takes no space.
+fn lock_memory() -> rustix::io::Result<()> {
+    mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)
+}
+
+fn no_core_dumps() {
     let none = Rlimit {
         current: Some(0),
         maximum: Some(0),
@@ -34,4 +57,21 @@ pub fn raise_open_files() -> u64 {
         }
     };
     limit.unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    /// Needs root.
+    #[test]
+    fn lock_memory_covers_later_allocations() -> Result<(), Box<dyn std::error::Error>> {
+        super::lock_memory()?;
+        let later = std::hint::black_box(vec![1_u8; 32 << 20]);
+        let summary = std::fs::read_to_string("/proc/self/smaps_rollup")?;
+        let locked = summary
+            .lines()
+            .find_map(|line| line.strip_prefix("Locked:"));
+        let kib: usize = locked.ok_or("no line")?.replace("kB", "").trim().parse()?;
+        assert!(kib << 10 >= later.len(), "{summary}");
+        Ok(())
+    }
 }

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use chancery_admin_client::session::Session;
 use chancery_admin_client::target::Target;
 use chancery_admin_client::{CliError, Format, Host};
-use chancery_base::process::no_core_dumps;
+use chancery_base::process::keep_memory_off_disk;
 use chancery_commands::{BackupFull, save_state};
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_server_config::Config;
@@ -16,7 +16,7 @@ use crate::backup::{Writing, Written};
 use crate::local_verbs::cluster::load_config;
 
 pub(in crate::local_verbs) fn write(verb: &BackupFull, host: &mut Host<'_>) -> anyhow::Result<()> {
-    no_core_dumps();
+    keep_memory_off_disk();
     let config = load_config(&verb.config, verb.expand_env, host)?;
     let writing = Writing {
         config: &config,

@@ -15,7 +15,7 @@ use chancery_api::chancery::cluster::v1::{Member, StatusRequest};
 use chancery_backup::{Folder, RecoveryKey, WriterKey};
 use chancery_base::environment::{self, Stopwatch};
 use chancery_base::package;
-use chancery_base::process::no_core_dumps;
+use chancery_base::process::keep_memory_off_disk;
 use chancery_base::secret_file::SecretFile;
 use chancery_commands::{BackupRecoveryKey, RestoreFlags};
 use chancery_server_config::Config;
@@ -35,7 +35,7 @@ pub(in crate::local_verbs) fn create(
     verb: &BackupRecoveryKey,
     host: &mut Host<'_>,
 ) -> anyhow::Result<()> {
-    no_core_dumps();
+    keep_memory_off_disk();
     if let Some(file) = &verb.writer_key_file {
         return create_without_cluster(verb, file, host);
     }
@@ -243,7 +243,7 @@ pub(in crate::local_verbs) fn deliver(
 
 /// From the file, or else from a prompt.
 pub(in crate::local_verbs) fn read(file: Option<&PathBuf>) -> anyhow::Result<RecoveryKey> {
-    no_core_dumps();
+    keep_memory_off_disk();
     let Some(path) = file else {
         let text = chancery_setup::prompt("Recovery key (it is not shown): ")?
             .context("a full backup needs its recovery key; pass -recoveryKeyFile")?;
