@@ -8,7 +8,7 @@ use chancery_base::printable;
 use chancery_identity::jwt_svid::LEEWAY_SECONDS;
 use serde_json::{Map, Value};
 
-use crate::outsiders::{self, EVENT_CLAIM};
+use crate::outsiders::{self, EVENT_CLAIM, PROTECTED_CLAIM};
 use crate::settings::{Kind, Provider};
 use crate::userinfo::unverified_claims;
 
@@ -257,6 +257,14 @@ fn check_required(claims: &Claims, expected: &BTreeMap<String, String>) -> Resul
     }
     if expected.contains_key("email") && !expected.contains_key("sub") {
         outsiders::check_google_address(claims)?;
+    }
+    if outsiders::may_have_forks_ref(claims)
+        && outsiders::relies_on_ref(expected.keys().map(String::as_str))
+    {
+        return Err(format!(
+            "its ref is not protected and may be a fork's, so it signs in only if the provider's \
+             `claims` have {PROTECTED_CLAIM} = \"false\""
+        ));
     }
     match outsiders::event(claims) {
         Some(event) if !expected.contains_key(EVENT_CLAIM) => Err(format!(

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use chancery_base::environment::SystemClock;
 use chancery_identity::jws::{TokenError, Unverified};
 
+use crate::VerifyError;
 use crate::claims::Claims;
 use crate::key_cache::{AGE_MAX, KeyCache};
-use crate::key_set::KeySet;
 use crate::users::TYPES;
-use crate::{VerifyError, discovery};
 
 /// The keys of one issuer.
 #[derive(Debug)]
@@ -26,10 +25,7 @@ impl IssuerKeys {
         ca_file: Option<&Path>,
         keys_file: Option<&Path>,
     ) -> Result<Self, String> {
-        keys_file.map(KeySet::read).transpose()?;
-        let client = discovery::http_client(ca_file)?;
-        let mut cache = KeyCache::new(issuer.to_owned(), None, client, Arc::new(SystemClock));
-        cache.keys_file = keys_file.map(Path::to_owned);
+        let cache = KeyCache::with_files(issuer, None, ca_file, keys_file, Arc::new(SystemClock))?;
         Ok(Self(Arc::new(cache)))
     }
 

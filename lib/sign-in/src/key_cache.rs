@@ -1,5 +1,8 @@
 //! Keeps the keys of one issuer, and limits how often they are fetched.
 
+mod service_account;
+
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -26,7 +29,9 @@ pub(crate) struct KeyCache {
     issuer: String,
     discovery_url: Option<String>,
     /// Has the keys, in place of the issuer.
-    pub(crate) keys_file: Option<std::path::PathBuf>,
+    keys_file: Option<PathBuf>,
+    /// Has the token of this pod, if the issuer is its API server.
+    token_file: Option<PathBuf>,
     pub(crate) client: Client,
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
@@ -53,11 +58,32 @@ impl KeyCache {
             issuer,
             discovery_url,
             keys_file: None,
+            token_file: None,
             client,
             clock,
             state: Mutex::default(),
             last_fetch: Arc::default(),
         }
+    }
+
+    /// A cache for an issuer with these settings.
+    ///
+    /// # Errors
+    /// A file cannot be used.
+    pub(crate) fn with_files(
+        issuer: &str,
+        discovery_url: Option<String>,
+        ca_file: Option<&Path>,
+        keys_file: Option<&Path>,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Self, String> {
+        keys_file.map(KeySet::read).transpose()?;
+        let client = discovery::http_client(ca_file)?;
+        Ok(Self {
+            keys_file: keys_file.map(Path::to_owned),
+            token_file: ca_file.and_then(service_account::token_file),
+            ..Self::new(issuer.to_owned(), discovery_url, client, clock)
+        })
     }
 
     /// The keys that may have signed `token`; none if the provider has no such key. Keys that are
@@ -123,6 +149,17 @@ impl KeyCache {
             let read = tokio::task::spawn_blocking(move || KeySet::read(&path));
             return read.await.map_err(|error| error.to_string())?;
         }
+        match (self.discover().await, &self.token_file) {
+            (Err(first), Some(file)) => {
+                service_account::fetch_keys(&self.client, &self.issuer, file)
+                    .await
+                    .map_err(|why| format!("{first}; with the token of this pod: {why}"))
+            }
+            (keys, _) => keys,
+        }
+    }
+
+    async fn discover(&self) -> Result<KeySet, String> {
         let discovery = Discovery::fetch(&self.client, &self.issuer, self.discovery_url.as_deref())
             .await
             .map_err(|error| error.to_string())?;

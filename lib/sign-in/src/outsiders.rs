@@ -1,15 +1,22 @@
 //! Valid tokens that people outside the company can obtain, although the claims look like an insider's.
 
-use crate::claims::{Claims, text};
+use crate::claims::{Claims, text, values};
 
 /// The claim of GitHub Actions with the event that started a workflow.
 pub const EVENT_CLAIM: &str = "event_name";
 
-/// Events that need write access, or whose `ref` is a pull request's until it is merged. Others, such as
-/// `check_run`, can follow from a fork's pull request, and still have the `ref` of the default branch.
-const SAFE_EVENTS: &str = "push create delete release schedule workflow_dispatch workflow_call \
-    repository_dispatch merge_group deployment deployment_status registry_package page_build public \
-    label milestone branch_protection_rule pull_request pull_request_review pull_request_review_comment";
+/// The common events that need write access. Others, such as `check_run` and `deployment_status`, can follow
+/// from a fork's pull request, and still have the `ref` of the default branch.
+const SAFE_EVENTS: &str = "push release schedule workflow_dispatch merge_group";
+
+/// The claim of GitLab that is `false` in the pipeline of a fork's merge request.
+pub const PROTECTED_CLAIM: &str = "ref_protected";
+
+/// Claims of GitLab that contain the name of a branch or tag.
+const REF_CLAIMS: &str = "ref ref_path sub ci_config_ref_uri";
+
+/// Sources of GitLab's pipelines that always run a branch or tag of the project itself.
+const OWN_SOURCES: &str = "push web api schedule trigger";
 
 const EVENT_BYTES_MAX: usize = 64;
 
@@ -32,6 +39,27 @@ pub fn event(claims: &Claims) -> Option<&str> {
         (1..=EVENT_BYTES_MAX).contains(&event.len()) && event.chars().all(|c| c.is_ascii_graphic());
     let event = if is_name { event } else { "unknown" };
     must_be_named(event, claims.contains_key("repository")).then_some(event)
+}
+
+/// Whether the token's ref may be a fork's. Before GitLab 18.2.2, the pipeline of a fork's merge request has
+/// the ID of the target project and the name of the fork's branch, and so have its child pipelines.
+pub fn may_have_forks_ref(claims: &Claims) -> bool {
+    let has = |claim, wanted: &str| {
+        values(claims.get(claim)).any(|value| wanted.split(' ').any(|one| one == value))
+    };
+    let is_gitlab = claims.contains_key("project_id") || claims.contains_key("project_path");
+    is_gitlab
+        && claims.contains_key("pipeline_source")
+        && !has("pipeline_source", OWN_SOURCES)
+        && !has(PROTECTED_CLAIM, "true")
+}
+
+/// Whether a rule with these claims names a ref, and does not say whether that is protected. It must not
+/// match a token that [`may_have_forks_ref`].
+pub fn relies_on_ref<'a>(claims: impl IntoIterator<Item = &'a str>) -> bool {
+    let claims = Vec::from_iter(claims);
+    let is_ref = |claim: &&str| REF_CLAIMS.split(' ').any(|one| one == *claim);
+    claims.iter().any(is_ref) && !claims.contains(&PROTECTED_CLAIM)
 }
 
 /// Anybody who could once read the mail of an address can keep a private Google account with it. Its

@@ -10,7 +10,7 @@ use chancery_config::{
 };
 use serde::Deserialize;
 
-use crate::discovery;
+use crate::{IssuerKeys, discovery};
 
 const PEOPLE: &str = "sign_in.people";
 const JOBS: &str = "sign_in.jobs";
@@ -62,6 +62,8 @@ pub struct ProviderOptions {
     pub claims: BTreeMap<String, String>,
     /// The userinfo endpoint is also read for an ID token without `at_hash`.
     pub is_at_hash_optional: bool,
+    /// File with its keys, if they are not fetched from it.
+    pub keys_file: Option<PathBuf>,
 }
 
 /// Who receives a provider's tokens.
@@ -108,6 +110,7 @@ const JOBS_KEYS: &[Key] = &[
     key("issuer", Type::Text { bytes_max: 1_024 }, Required, "URL of the CI platform's issuer, exactly as in the `iss` claim."),
     key("audience", Type::Text { bytes_max: 256 }, Required, "Value of the `aud` claim. Use one that only this cluster accepts."),
     key("ca_file", Type::Path, Absent("the system's CAs"), "PEM file with the CA certificates of the issuer's HTTPS server. Read when the server starts."),
+    key("keys_file", Type::Path, Absent("the keys are fetched from the issuer"), "File with the issuer's keys (JWKS). Read again every five minutes, and for an unknown key."),
     key("claims", Type::Other("table of 1 to 32 strings"), Required, "Claims that a token must have, with exactly these values. A claim that is a list must contain the value."),
 ];
 
@@ -137,6 +140,7 @@ struct RawJobs {
     issuer: String,
     audience: String,
     ca_file: Option<PathBuf>,
+    keys_file: Option<PathBuf>,
     claims: BTreeMap<String, String>,
 }
 
@@ -170,10 +174,12 @@ impl Settings {
         settings
     }
 
-    /// Problems of the providers' CA files.
+    /// Problems of the providers' CA files and files of keys.
     pub fn check_files(&self) -> Vec<Problem> {
         let problem = |provider: &Provider| {
-            let why = discovery::http_client(provider.ca_file.as_deref()).err()?;
+            let keys_file = provider.options.keys_file.as_deref();
+            let why =
+                IssuerKeys::new(&provider.issuer, provider.ca_file.as_deref(), keys_file).err()?;
             Some(provider.problem(&why))
         };
         self.providers.iter().filter_map(problem).collect()
@@ -283,15 +289,11 @@ impl Provider {
 }
 
 fn job_warning(claims: &BTreeMap<String, String>) -> Option<&'static str> {
-    let has = |names: &str| names.split(' ').any(|name| claims.contains_key(name));
     let is_common = |name: &String| COMMON_CLAIMS.split(' ').any(|common| common == name);
-    let is_gitlab_ref = has("project_id project_path") && has("ref ref_path");
     Some(if claims.keys().all(is_common) {
         "a stranger's repository can have these `claims` too; add `repository_id` (GitHub) or `project_id` (GitLab)"
     } else if claims.values().any(|value| value.contains('*')) {
         "a * in `claims` is not a wildcard; write the exact value, or ref_type = \"tag\" for every tag"
-    } else if is_gitlab_ref && !has("ref_protected") {
-        "before GitLab 18.2.2, a fork's merge request can have these `claims` too; add ref_protected = \"true\""
     } else {
         return None;
     })
@@ -319,6 +321,7 @@ impl From<RawPeople> for Provider {
                 redirects_to_localhost: raw.redirect_to_localhost,
                 claims: raw.claims,
                 is_at_hash_optional: raw.require_at_hash == Some(false),
+                keys_file: None,
             },
             ca_file: raw.ca_file,
             kind: Kind::People {
@@ -334,7 +337,10 @@ impl From<RawPeople> for Provider {
 impl From<RawJobs> for Provider {
     fn from(raw: RawJobs) -> Self {
         Self {
-            options: Default::default(),
+            options: ProviderOptions {
+                keys_file: raw.keys_file,
+                ..ProviderOptions::default()
+            },
             name: raw.name,
             issuer: raw.issuer,
             audience: raw.audience,

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::key_cache::{KeyCache, REFRESH_AFTER};
 use crate::settings::Settings;
-use crate::{UnknownGroups, claims, discovery, userinfo};
+use crate::{UnknownGroups, claims, userinfo};
 
 /// Verifies the tokens of the configured providers. Its clones share the cached keys.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub struct Verifier(Arc<ArcSwap<Shared>>);
 #[derive(Debug)]
 struct Shared {
     settings: Arc<Settings>,
-    /// By the name of the provider. Providers with the same issuer and CA file share a cache.
+    /// By the name of the provider. Providers with the same issuer and files share a cache.
     caches: BTreeMap<String, Arc<KeyCache>>,
 }
 
@@ -69,7 +69,7 @@ impl Verifier {
     /// Reads the CA files. It calls no provider, so the server starts while one is down.
     ///
     /// # Errors
-    /// The settings are invalid, or a CA file cannot be used.
+    /// The settings are invalid, or a file cannot be used.
     pub fn new(settings: Settings) -> Result<Self, String> {
         Self::with_clock(settings, &(Arc::new(SystemClock) as Arc<dyn Clock>))
     }
@@ -82,17 +82,20 @@ impl Verifier {
         let (mut by_issuer, mut caches) = (BTreeMap::new(), BTreeMap::new());
         for provider in &settings.providers {
             let url = &provider.options.discovery_url;
-            let cache = match by_issuer.entry((&provider.issuer, url, &provider.ca_file)) {
+            let ca_file = provider.ca_file.as_deref();
+            let keys_file = provider.options.keys_file.as_deref();
+            let cache = match by_issuer.entry((&provider.issuer, url, ca_file, keys_file)) {
                 Entry::Occupied(shared) => shared.into_mut(),
                 Entry::Vacant(new) => {
-                    let client = discovery::http_client(provider.ca_file.as_deref())
-                        .map_err(|why| format!("identity provider {}: {why}", provider.name))?;
-                    let cache = KeyCache::new(
-                        provider.issuer.clone(),
+                    let clock = Arc::clone(clock);
+                    let cache = KeyCache::with_files(
+                        &provider.issuer,
                         url.clone(),
-                        client,
-                        Arc::clone(clock),
-                    );
+                        ca_file,
+                        keys_file,
+                        clock,
+                    )
+                    .map_err(|why| format!("identity provider {}: {why}", provider.name))?;
                     new.insert(Arc::new(cache))
                 }
             };

@@ -57,6 +57,7 @@ pub(crate) fn check(platform: &Platform, claims: &Claims, now: i64) -> Result<Jo
         token_id: values(claims, "jti").next(),
         selectors,
         outsider_event: outsiders::event(claims).map(str::to_owned),
+        may_have_forks_ref: outsiders::may_have_forks_ref(claims),
         claims: platform
             .recorded
             .iter()

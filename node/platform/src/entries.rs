@@ -7,10 +7,13 @@ use chancery_issuance::signing::Job;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Entry, Selector};
 use chancery_raft_store::standing::IdRights;
-use chancery_sign_in::outsiders::{EVENT_CLAIM, must_be_named};
+use chancery_sign_in::outsiders::{self, EVENT_CLAIM, must_be_named};
 use tonic::Status;
 
 use crate::Platform;
+
+/// Explains which entries a token matches whose ref may be a fork's.
+pub(crate) const REF_RULE: &str = "the ref is not protected and may be a fork's, so an entry that names a ref matches only with token:ref_protected:false";
 
 /// The rules for the entries of one platform.
 #[derive(Clone)]
@@ -45,26 +48,55 @@ impl EntryRules {
         entry: &Entry,
         selectors: &BTreeSet<Selector>,
     ) -> Option<String> {
-        self.obstacle(directory, entry).or_else(|| {
-            let event = selectors.iter().find_map(|one| self.event(one))?;
-            // There is no token here, so the platform's settings must show whether it is GitHub.
-            let mut claims = self
-                .platform
-                .claims
-                .keys()
-                .chain(self.platform.selectors.values());
-            let is_github = claims.any(|claim| claim.contains("repository"));
-            (must_be_named(event, is_github) && !self.names(entry, event))
-                .then(|| event_rule(event))
-        })
+        let forks_ref = || {
+            let pairs = selectors.iter().filter_map(name_and_value);
+            let claims = pairs.map(|(name, value)| (self.claim(name).to_owned(), value.into()));
+            (outsiders::may_have_forks_ref(&claims.collect()) && self.relies_on_ref(entry))
+                .then(|| REF_RULE.to_owned())
+        };
+        self.obstacle(directory, entry)
+            .or_else(forks_ref)
+            .or_else(|| {
+                let event = selectors.iter().find_map(|one| self.event(one))?;
+                // There is no token here, so the platform's settings must show whether it is GitHub.
+                let mut claims = self
+                    .platform
+                    .claims
+                    .keys()
+                    .chain(self.platform.selectors.values());
+                let is_github = claims.any(|claim| claim.contains("repository"));
+                (must_be_named(event, is_github) && !self.names(entry, event))
+                    .then(|| event_rule(event))
+            })
     }
 
     /// The selector's value, if that is an event.
     fn event<'a>(&self, selector: &'a Selector) -> Option<&'a str> {
         let (name, value) = name_and_value(selector)?;
+        [name, self.claim(name)]
+            .contains(&EVENT_CLAIM)
+            .then_some(value)
+    }
+
+    /// The claim behind the selector with this name.
+    fn claim<'a>(&'a self, name: &'a str) -> &'a str {
         let claim = self.platform.selectors.get(name);
-        let claim = claim.map_or(name, |claim| claim.trim_start_matches('/'));
-        [name, claim].contains(&EVENT_CLAIM).then_some(value)
+        claim.map_or(name, |claim| claim.trim_start_matches('/'))
+    }
+
+    /// The platform's `claims` can name the ref for all its entries.
+    fn relies_on_ref(&self, entry: &Entry) -> bool {
+        let of_entry = entry.selectors.iter().filter_map(name_and_value);
+        let of_platform = self
+            .platform
+            .claims
+            .keys()
+            .map(|claim| claim.trim_start_matches('/'));
+        outsiders::relies_on_ref(
+            of_entry
+                .map(|(name, _)| self.claim(name))
+                .chain(of_platform),
+        )
     }
 
     fn names(&self, entry: &Entry, event: &str) -> bool {
@@ -169,6 +201,7 @@ impl EntryRules {
             && entry.parent_path.as_str() == job.platform_path
             && (entry.expires_at == 0 || entry.expires_at >= now)
             && event.is_none_or(|event| self.names(entry, event))
+            && !(job.may_have_forks_ref && self.relies_on_ref(entry))
             && self.prohibition(directory, entry).is_none()
     }
 }

@@ -18,7 +18,7 @@ use serde_json::Value;
 use tonic::{Code, Status};
 
 use crate::bundles::{Bundles, federated};
-use crate::entries::{Choice, event_rule};
+use crate::entries::{Choice, REF_RULE, event_rule};
 use crate::request::{Request, Wanted};
 use crate::{EntryRules, Platforms};
 
@@ -138,7 +138,9 @@ impl Exchange {
                 false => " with the requested SPIFFE ID or hint",
             };
             let event = job.outsider_event.as_deref();
-            let rule = event.map_or(String::new(), |event| event_rule(event) + "; ");
+            let rule = event.map(event_rule);
+            let rule = rule.or_else(|| job.may_have_forks_ref.then(|| REF_RULE.to_owned()));
+            let rule = rule.map_or(String::new(), |rule| rule + "; ");
             Status::permission_denied(format!(
                 "{rule}no entry{chosen} matches the token's selectors: {}",
                 job.selector_texts().join(" ")

@@ -338,7 +338,10 @@ fn find_forks_event_without_a_preset_needs_an_entry_that_names_it() {
 fn find_entry_without_an_event_matches_safe_events_and_other_issuers() {
     let keys = format!("{OWN}\nselectors.event_name = 'event_name'");
     for (claim, events, is_found) in [
-        ("repository", "push pull_request release schedule", true),
+        ("repository", "push release schedule", true),
+        ("repository", "workflow_dispatch merge_group", true),
+        ("repository", "deployment deployment_status create", false),
+        ("repository", "pull_request pull_request_review", false),
         ("repository", "check_run check_suite status gollum", false),
         ("repository", "issue_comment future_event a\nb", false),
         ("pipeline", "nightly status", true),
@@ -349,6 +352,35 @@ fn find_entry_without_an_event_matches_safe_events_and_other_issuers() {
             let path = found_for(&keys, &claims, &entries, &Choice::default()).unwrap();
             assert_eq!(path.is_some(), is_found, "{claim} {event}");
         }
+    }
+}
+
+#[test]
+fn find_gitlab_ref_that_may_be_a_forks_needs_an_entry_that_says_so() {
+    let gitlab = "preset = 'gitlab'\nclaims.namespace_id = '2'\nselectors.branch = '/ref'";
+    let one_ref = format!("{gitlab}\nclaims.ref = 'main'");
+    let request = "merge_request_event";
+    for (keys, source, is_protected, selectors, is_found) in [
+        (gitlab, request, false, "token:ref_path:main", false),
+        (gitlab, "parent_pipeline", false, "token:branch:main", false),
+        (&one_ref, request, false, "", false),
+        (&one_ref, request, false, "token:ref_protected:false", true),
+        (gitlab, request, false, "", true),
+        (gitlab, request, true, "token:ref_path:main", true),
+        (gitlab, "push", false, "token:ref_path:main", true),
+    ] {
+        let claims = json!({
+            "namespace_id": "2", "project_id": "5", "ref_path": "main", "pipeline_source": source,
+            "ref_protected": is_protected.to_string(),
+        });
+        let selectors = Vec::from_iter(selectors.split_whitespace().chain(["token:project_id:5"]));
+        let path = found_for(
+            keys,
+            &claims,
+            &[entry("/a", &selectors)],
+            &Choice::default(),
+        );
+        assert_eq!(path.unwrap().is_some(), is_found, "{claims} {selectors:?}");
     }
 }
 

@@ -8,6 +8,7 @@ mod nested;
 mod platforms;
 mod providers;
 mod real;
+mod recipes;
 mod secrets;
 mod sets;
 mod sharing;

@@ -18,6 +18,7 @@ mod bad_input;
 mod bundles;
 mod ca_plugins;
 mod children;
+mod cloud_init;
 mod cluster;
 mod company_pki;
 mod conditions;

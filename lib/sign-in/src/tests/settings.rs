@@ -64,8 +64,7 @@ fn warnings_risky_claims_of_a_job_are_named() {
     for (claims, expected) in [
         ("ref_type = 'tag'", "stranger"),
         ("repository_id = '7', ref = 'refs/tags/v*'", "wildcard"),
-        ("project_id = '7', ref = 'main'", "ref_protected"),
-        ("project_id = '7', ref = 'main', ref_protected = 'true'", ""),
+        ("project_id = '7', ref = 'main'", ""),
         ("repository_id = '7', ref_type = 'tag'", ""),
     ] {
         let (settings, problems) = read(&format!("{JOBS}claims = {{ {claims} }}"));

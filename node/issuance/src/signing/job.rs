@@ -15,6 +15,8 @@ pub struct Job {
     pub selectors: BTreeMap<String, BTreeSet<String>>,
     /// Its event, if people outside the repository can cause it. Only entries that name it match.
     pub outsider_event: Option<String>,
+    /// Its branch or tag may be a fork's, so that name proves nothing.
+    pub may_have_forks_ref: bool,
     /// Further claims for the audit log, such as the ID of its run.
     pub claims: BTreeMap<String, String>,
     /// The `iat` claim.

@@ -1,4 +1,4 @@
-//! Receives the provider's redirect on loopback.
+//! Receives the provider's redirect on loopback, or the form that its page posts instead.
 //!
 //! Any process and any web page can reach the port. Requests without the right `state` get an error
 //! and do not end the login.
@@ -17,7 +17,8 @@ use super::oauth::Refusal;
 pub(super) const PATH: &str = "/callback";
 
 /// Browsers send the cookies of every other program on 127.0.0.1.
-const HEAD_BYTES_MAX: u64 = 256 << 10;
+const REQUEST_BYTES_MAX: u64 = 256 << 10;
+const END_OF_HEAD: &[u8] = b"\r\n\r\n";
 
 /// Browsers open connections in advance and leave them idle.
 const CONNECTIONS_MAX: usize = 32;
@@ -46,13 +47,14 @@ pub(super) async fn wait(listener: &TcpListener, state: &str, issuer: &str) -> R
     }
 }
 
-/// Parses the head of a request. `None` if it is not the expected redirect.
-pub(super) fn parse(head: &[u8], state: &str, issuer: &str) -> Option<Redirect> {
-    let target = head
-        .strip_prefix(b"GET ")?
-        .split(|byte| *byte == b' ')
-        .next()?;
-    let query = target.strip_prefix(PATH.as_bytes())?.strip_prefix(b"?")?;
+/// Parses a request. `None` if it is not the expected redirect.
+pub(super) fn parse(request: &[u8], state: &str, issuer: &str) -> Option<Redirect> {
+    let mut words = request.split(|byte| *byte == b' ');
+    let query = match (words.next()?, words.next()?.strip_prefix(PATH.as_bytes())?) {
+        (b"GET", [b'?', query @ ..]) => query,
+        (b"POST", []) => body(request)?,
+        _ => return None,
+    };
     let parameter = |name: &str| {
         let found = form_urlencoded::parse(query).find(|(found, _)| found == name);
         found.map(|(_, value)| value.into_owned())
@@ -74,12 +76,37 @@ pub(super) fn parse(head: &[u8], state: &str, issuer: &str) -> Option<Redirect> 
     }
 }
 
-async fn serve(mut stream: TcpStream, state: String, issuer: String) -> Option<Redirect> {
-    let mut head = Vec::new();
-    let mut reader = BufReader::new((&mut stream).take(HEAD_BYTES_MAX));
-    while !head.ends_with(b"\r\n\r\n") && reader.read_until(b'\n', &mut head).await.ok()? > 0 {}
+/// `None` unless the request has all of its body, so that a code is never cut off.
+fn body(request: &[u8]) -> Option<&[u8]> {
+    let end = request
+        .windows(END_OF_HEAD.len())
+        .position(|bytes| bytes == END_OF_HEAD)?;
+    let (head, body) = request.split_at(end + END_OF_HEAD.len());
+    body.get(..content_length(head)?)
+}
 
-    let redirect = parse(&head, &state, &issuer);
+fn content_length(head: &[u8]) -> Option<usize> {
+    String::from_utf8_lossy(head).lines().find_map(|line| {
+        let (name, value) = line.split_once(':')?;
+        name.eq_ignore_ascii_case("content-length")
+            .then(|| value.trim().parse().ok())?
+    })
+}
+
+async fn serve(mut stream: TcpStream, state: String, issuer: String) -> Option<Redirect> {
+    let mut request = Vec::new();
+    let mut reader = BufReader::new((&mut stream).take(REQUEST_BYTES_MAX));
+    while !request.ends_with(END_OF_HEAD) && reader.read_until(b'\n', &mut request).await.ok()? > 0
+    {
+    }
+    let length = content_length(&request).unwrap_or_default();
+    reader
+        .take(length as u64)
+        .read_to_end(&mut request)
+        .await
+        .ok()?;
+
+    let redirect = parse(&request, &state, &issuer);
     let (status, text) = match &redirect {
         Some(Ok(_)) => (
             "200 OK",
@@ -99,4 +126,35 @@ async fn serve(mut stream: TcpStream, state: String, issuer: String) -> Option<R
     // The code is valid even if the browser has gone.
     let _ = stream.write_all(response.as_bytes()).await;
     redirect
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn post(form: &str, length: usize) -> Option<Redirect> {
+        let request = format!("POST {PATH} HTTP/1.1\r\nContent-Length: {length}\r\n\r\n{form}");
+        parse(request.as_bytes(), "ours", "https://id.test")
+    }
+
+    #[test]
+    fn parse_posted_form_checks_state_and_issuer() {
+        let whole = |form: &str| post(form, form.len());
+        assert_eq!(whole("code=a&state=theirs"), None);
+        assert_eq!(whole("code=a"), None);
+        assert!(matches!(whole("code=a&state=ours&iss=other"), Some(Err(_))));
+        assert!(matches!(whole("error=denied&state=ours"), Some(Err(_))));
+    }
+
+    proptest! {
+        #[test]
+        fn parse_posted_form_returns_the_code_only_if_it_is_complete(code in ".*", missing in 1_usize..1 << 40) {
+            let mut form = form_urlencoded::Serializer::new("state=ours".to_owned());
+            let form = form.append_pair("code", &code).finish();
+            prop_assert_eq!(post(&form, form.len()), Some(Ok(code)));
+            prop_assert_eq!(post(&form, form.len() + missing), None);
+        }
+    }
 }

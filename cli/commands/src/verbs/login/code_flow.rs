@@ -48,6 +48,12 @@ pub(super) async fn run(
         .append_pair("redirect_uri", &redirect_uri)
         .append_pair("state", &state)
         .extend_pairs(oauth.authorization_parameters());
+    // Only AD FS has this scope, and it adds the claims to the ID token only in this mode.
+    let mut scopes = oauth.provider.scopes.iter();
+    if scopes.any(|scope| scope.rsplit('/').next() == Some("allatclaims")) {
+        url.query_pairs_mut()
+            .append_pair("response_mode", "form_post");
+    }
 
     host.err(&format!(
         "Sign in with your browser. If it does not open, visit:\n\n  {url}\n\n"

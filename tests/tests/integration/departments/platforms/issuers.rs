@@ -102,7 +102,7 @@ fn token_of_a_forks_event_matches_only_rules_that_name_it() -> anyhow::Result<()
         ("workflow_dispatch", Some("deploy")),
         ("workflow_run", Some("preview")),
         ("pull_request_target", None),
-        ("check_run", None),
+        ("deployment_status", None),
         ("future_event", None),
     ] {
         let token = scene.token(json!({"event_name": event}))?;
@@ -134,9 +134,9 @@ fn token_of_a_forks_event_matches_only_rules_that_name_it() -> anyhow::Result<()
 }
 
 #[test]
-fn token_of_a_gitlab_fork_fails_the_rules_of_the_manual() -> anyhow::Result<()> {
+fn token_of_a_gitlab_fork_fails_rules_that_name_a_ref() -> anyhow::Result<()> {
     let issuer = Issuer::start()?;
-    let rule = "project_id = '20', ref_path = 'refs/heads/main', ref_protected = 'true'";
+    let rule = "project_id = '20', ref_path = 'refs/heads/main'";
     let config = format!(
         "{}[[platforms]]\nname = 'gitlab'\npreset = 'gitlab'\nissuer = '{}'\naudience = 'svids'\nclaims.namespace_id = '72'\n",
         sign_in("deploy", &issuer, rule),
@@ -146,7 +146,7 @@ fn token_of_a_gitlab_fork_fails_the_rules_of_the_manual() -> anyhow::Result<()> 
     let laptop = Laptop::new(&scene.cluster)?;
     scene.cluster.ok(
         "entry create -parentID @/spire/platform/gitlab -spiffeID @/deploy -selector token:project_id:20 \
-         -selector token:ref_path:refs/heads/main -selector token:ref_protected:true",
+         -selector token:ref_path:refs/heads/main",
     )?;
     for (source, is_own) in [("merge_request_event", false), ("push", true)] {
         let token = |audience: &str| {
@@ -159,6 +159,15 @@ fn token_of_a_gitlab_fork_fails_the_rules_of_the_manual() -> anyhow::Result<()> 
         ensure!((status == 200) == is_own, "{source}: {body}");
         let output = laptop.login("deploy", &token("login")?)?;
         ensure!(output.status.success() == is_own, "{}", text(&output));
+        ensure!(
+            is_own
+                || (body.to_string() + &text(&output))
+                    .matches("may be a fork's")
+                    .count()
+                    == 2
+        );
     }
-    Ok(())
+    let explain = "explain -platform gitlab -selector token:project_id:20 -selector token:ref_path:refs/heads/main \
+                   -selector token:pipeline_source:merge_request_event";
+    scene.cluster.says(explain, "may be a fork's").map(drop)
 }

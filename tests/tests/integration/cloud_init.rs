@@ -1,0 +1,6 @@
+//! The user data of `docs/guides/many-hosts.md`. The steps are in `cloud_init.sh`.
+
+#[test]
+fn user_data_with_a_reboot_before_its_commands_joins() -> anyhow::Result<()> {
+    crate::scenario::run("cloud_init.sh", "reboot_before_commands")
+}
