@@ -25,7 +25,7 @@ from recovery import all_volumes_lost, scheduled_backups, two_volumes_lost
 from release import Release, examples
 from rendering import chart, external_address, extra_lists, production_settings, refused_values, same_rendering, usual_values, without_servers
 from static_pods import static_pod
-from upgrades import applied_by_kubectl, changed_annotation, config_typo, live_checks, released_chart, reused_values
+from upgrades import applied_by_kubectl, changed_annotation, config_typo, live_checks, released_chart, reused_values, rules_in_upgrades
 
 WEB = "spiffe://example.org/ns/default/sa/default"
 # Connects to itself by mutual TLS twice a second, which fails without a valid SVID.
@@ -275,7 +275,7 @@ def hsm() -> None:
 
 
 STEPS = [chart, refused_values, same_rendering, install, extra_lists, usual_values, first_pod, idle_agent, custom_resources, template_typo]
-STEPS += [production_settings, without_servers, external_address, reused_values, live_checks, applied_by_kubectl]
+STEPS += [production_settings, without_servers, external_address, reused_values, live_checks, applied_by_kubectl, rules_in_upgrades]
 STEPS += [node_registered_again, config_typo, agent_config_typo, changed_annotation, load_job, leader_deleted]
 STEPS += [mounted_bundle, rollout, volume_lost, wrong_pod, scaling]
 STEPS += [bad_tokens, selectors, static_pod, secret_store, broker, api_server_down, pod_deleted, all_stopped, locked_node]

@@ -152,3 +152,43 @@ def applied_by_kubectl() -> None:
         assert extra.count("/extra-") == (4 if level == "warn" else 0), extra
         assert kubectl(of_other_release) == before
     kubectl("delete namespace applied --wait=false")
+
+
+def rules_in_upgrades() -> None:
+    """No upgrade widens a rule by a blank selector, and the rules of failed upgrades do not stay."""
+    apply("Namespace", "rules")
+    agents = Release("rules")
+    rule = {"spiffeIDTemplate": "spiffe://example.org/a", "podSelector": {"matchLabels": {"app": "a"}}, "namespaceSelector": {"matchLabels": {"a": "b"}}}
+    # Helm applies this kind after the rules, and Kubernetes refuses it.
+    refused = {"extraObjects": [{"apiVersion": "spire.spiffe.io/v1alpha1", "kind": "ClusterStaticEntry", "metadata": {"name": "never"}, "spec": {}}]}
+
+    def upgrade(rules: Json, flags: str = "", more: Json | None = None) -> None:
+        values = {"server": {"enabled": False, "validateConfig": False}, "agent": AGENTS_ONLY["agent"] | NO_NODE, "identities": {"clusterSPIFFEIDs": rules}}
+        agents.helm(without_pods("rules") | AGENTS_ONLY | values | (more or {}), flags)
+
+    def classes() -> dict[str, str]:
+        found = get("clusterspiffeids -l chancery/release-namespace=rules")["items"]
+        return {each["metadata"]["name"].removeprefix("chancery-"): each["spec"].get("className", "") for each in found}
+
+    upgrade({"kept": rule, "wide": {"spiffeIDTemplate": "spiffe://example.org/b", "allPods": True}})
+    own = classes()["kept"]
+    for consent, blank in [("allPods", {"podSelector": None}), ("allNamespaces", {"namespaceSelector": {"matchLabels": {"a": None}}})]:
+        assert consent in failure(lambda blank=blank: upgrade({"kept": rule | blank}))
+    # As a rule from before the chart had that field.
+    upgrade({"wide": {"allPods": None}})
+
+    for flags, after in [("--no-hooks", {"left": "removed-from-values"}), ("", {})]:
+        failure(lambda: upgrade({"left": rule}, more=refused))
+        assert classes()["left"] == own
+        upgrade({}, flags)
+        assert classes() == {"kept": own, "wide": own} | after
+
+    for name in ("first", "second"):
+        failure(lambda name=name: upgrade({name: rule}, more=refused))
+    history = json.loads(run("helm", "history", "chancery", "-n", "rules", "-o", "json"))
+    run("helm", "rollback", "chancery", str(next(each["revision"] for each in history if each["status"] == "deployed")), "-n", "rules")
+    assert classes() == {"kept": own, "wide": own, "left": "removed-from-values"}
+    upgrade({"wide": None})
+    assert classes() == {"kept": own}
+    run("helm", "uninstall", "chancery", "-n", "rules")
+    kubectl("delete namespace rules --wait=false")

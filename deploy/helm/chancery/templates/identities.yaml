@@ -35,8 +35,8 @@ spec: {{ include "chancery.withClass" (list $ $fields) }}
 
 {{- /*
 The values no longer have the remaining resources. Helm deletes only those of its last successful upgrade, and would forget those that a
-failed one has created. So each is rendered twice with a class that no registrar has. The first copy ends its effect even if this upgrade
-fails too or runs no hooks, and lets Helm track it again. The second is a hook, which deletes it.
+failed one has created. So each is rendered twice with a class that no registrar has. The first copy lets Helm track it again, and with Helm 4
+ends its effect even if this upgrade fails too or runs no hooks. The second is a hook, which deletes it.
 */}}
 {{- $hook := dict "helm.sh/hook" "post-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- range $name, $resource := $live }}
