@@ -107,6 +107,8 @@ pub struct Begun {
     pub cluster_id: String,
     /// Trust domain name.
     pub trust_domain: String,
+    /// See [`Cluster::has_safe_defaults`].
+    pub has_safe_defaults: bool,
     /// Node id of its only member.
     pub node_id: u64,
     /// Log position of its state.
@@ -483,6 +485,7 @@ impl<'a> Conversion<'a> {
         let begun = Begun {
             cluster_id: cluster.id,
             trust_domain,
+            has_safe_defaults: cluster.has_safe_defaults,
             node_id,
             log_index: position.index,
             past,

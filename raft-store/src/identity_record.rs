@@ -43,6 +43,8 @@ pub struct IdentityRecord {
     /// The node has committed log entries that its peers have lost. It never takes part in
     /// consensus again, so that its data stays as it is for a recovery.
     pub diverged: bool,
+    /// A copy of [`crate::model::Cluster::has_safe_defaults`], which the node needs before it opens its store.
+    pub has_safe_defaults: bool,
 }
 
 /// Address and key of a member.
@@ -81,6 +83,8 @@ struct Record {
     behind: bool,
     #[prost(bool, tag = "10")]
     diverged: bool,
+    #[prost(bool, tag = "11")]
+    has_safe_defaults: bool,
 }
 
 /// The record cannot be read or written.
@@ -142,6 +146,7 @@ impl IdentityRecord {
             founded: r.founded,
             behind: r.behind,
             diverged: r.diverged,
+            has_safe_defaults: r.has_safe_defaults,
         })
     }
 
@@ -158,6 +163,7 @@ impl IdentityRecord {
             founded: self.founded,
             behind: self.behind,
             diverged: self.diverged,
+            has_safe_defaults: self.has_safe_defaults,
         }
         .encode_to_vec();
         seal(MAGIC, &body)
@@ -254,6 +260,7 @@ mod tests {
             }],
             behind: true,
             diverged: true,
+            has_safe_defaults: false,
         }
     }
 

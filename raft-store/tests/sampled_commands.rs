@@ -35,6 +35,7 @@ pub(crate) fn joining() -> [Command; 4] {
             feature_level: 0,
             issuance_mode: 0,
             authority_scope: 0,
+            has_safe_defaults: false,
         }),
         Command::AdmitMember(admission(2)),
         Command::AnnounceMember(AnnounceMember {

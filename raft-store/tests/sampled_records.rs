@@ -287,6 +287,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         revocations: 0,
         timeline: None,
         withdrawals: 0,
+        has_safe_defaults: false,
     };
     let cluster_of_level_1 = Cluster {
         feature_level: 1,

@@ -140,6 +140,7 @@ fn identity() -> Sample {
         }],
         behind: false,
         diverged: false,
+        has_safe_defaults: false,
     };
     let dir = tempfile::tempdir().unwrap();
     record().save(dir.path()).unwrap();

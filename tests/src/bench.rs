@@ -130,7 +130,7 @@ impl Bench {
             ),
         };
         let text = format!(
-            "trust_domain = \"example.org\"\ndata_dir = \"{home}/data\"\n\
+            "defaults = \"spire\"\ntrust_domain = \"example.org\"\ndata_dir = \"{home}/data\"\n\
              [api]\naddress = \"127.0.0.1:{api}\"\nadmin_socket = \"{home}/api.sock\"\n\
              [peer]\naddress = \"127.0.0.1:{peer}\"\n[health]\naddress = \"127.0.0.1:{health}\"\n\
              [cluster]\n{cluster}\n\

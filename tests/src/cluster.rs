@@ -322,7 +322,12 @@ impl Cluster {
         std::fs::write(&extra, format!("{}{limits}{storage}", options.extra))?;
         let extra = extra.display().to_string();
         let head = dir.path().join("head.toml");
-        std::fs::write(&head, options.head)?;
+        // Most tests need agents that cannot return, or authorities of a day. Those of `init` cover the safe set.
+        let defaults = match options.head.contains("defaults =") {
+            true => "",
+            false => "defaults = \"spire\"\n",
+        };
+        std::fs::write(&head, format!("{defaults}{}", options.head))?;
         let head = head.display().to_string();
         let (keys, trust_domain) = (options.keys, options.trust_domain);
         let args = [

@@ -15,7 +15,7 @@ use crate::channel::{Channel, Route};
 use crate::error::CliError;
 use crate::host::Host;
 
-/// SPIRE's default, which Chancery's server shares.
+/// SPIRE's default, which servers with SPIRE's set of defaults share.
 pub const DEFAULT_SOCKET: &str = "/tmp/spire-server/private/api.sock";
 
 /// SPIRE's environment variable for the admin socket.
@@ -63,12 +63,15 @@ pub fn socket(
         .into())
 }
 
-/// The package's socket if its configuration is there, and no server has SPIRE's. Every user can create that one, so
+/// The package's socket if it or the package's configuration is there, and no server has SPIRE's. Every user can create that one, so
 /// another user's does not count while the package's server runs.
 fn default_socket(owner_of: impl Fn(&str) -> Option<u32>) -> &'static str {
     let has_spires = owner_of(DEFAULT_SOCKET)
         .is_some_and(|user| folders::is_own(user) || owner_of(package::ADMIN_SOCKET).is_none());
-    match !has_spires && owner_of("/etc/chancery/chancery.toml").is_some() {
+    let has_own = [package::ADMIN_SOCKET, "/etc/chancery/chancery.toml"]
+        .into_iter()
+        .any(|path| owner_of(path).is_some());
+    match !has_spires && has_own {
         true => package::ADMIN_SOCKET,
         false => DEFAULT_SOCKET,
     }

@@ -115,6 +115,9 @@ pub struct ServerFlags {
     /// Sets log_source_location: log messages include the file and line of the source
     #[arg(long = "logSourceLocation")]
     pub log_source_location: bool,
+    /// As spire-server: allows a first start although SPIRE's datastore may have entries and bans, which the server will lack
+    #[arg(long = "startEmpty")]
+    pub start_empty: bool,
 }
 
 /// `cluster init`.

@@ -422,6 +422,7 @@ pub fn cluster_status() -> StatusResponse {
         authority_scope: "shared".into(),
         scope_left: Vec::new(),
         rotation_waits: Vec::new(),
+        weak_defaults: Vec::new(),
         leader_region: String::new(),
         upstream: None,
         outage_parts: [("freshness", 599), ("authority", 3_600)]

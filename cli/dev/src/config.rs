@@ -154,6 +154,7 @@ fn keys(setup: &Setup, cluster: &Cluster, node: &Node) -> Table {
 
             [disk]
             directory = (text(&cluster.layout.node_folder(node.id).join("keys")))
+            allow_unencrypted = true
         },
     }
 }

@@ -44,12 +44,12 @@ pub struct Settings {
 pub struct Pattern(Regex);
 
 impl Pattern {
-    /// Compiles it.
+    /// Compiles it. `*` alone, which is no regular expression, matches any name.
     ///
     /// # Errors
     /// It is invalid.
     pub fn parse(text: &str) -> Result<Self, String> {
-        Regex::new(text)
+        Regex::new(if text == "*" { "" } else { text })
             .map(Self)
             .map_err(|_| format!("{text:?} is not a valid regular expression"))
     }

@@ -84,6 +84,8 @@ pub struct Formed {
     pub pins: Vec<Pin>,
     /// This node founds the cluster.
     pub founder: bool,
+    /// Whether the cluster that it has joined has the safe defaults.
+    pub has_safe_defaults: bool,
 }
 
 /// Formation cannot succeed.
@@ -256,6 +258,7 @@ async fn search(
                                 node_id: 1,
                                 pins: Vec::new(),
                                 founder: true,
+                                has_safe_defaults: false,
                             });
                         };
                         waiting_for.push(Waiting {
@@ -512,6 +515,7 @@ fn formed(answer: wire::JoinResponse) -> Formed {
         node_id: answer.node_id,
         pins: pins.collect(),
         founder: false,
+        has_safe_defaults: answer.has_safe_defaults,
     }
 }
 
@@ -564,6 +568,7 @@ pub fn found(
     tls: &PeerTls,
     mode: IssuanceMode,
     scope: AuthorityScope,
+    has_safe_defaults: bool,
 ) -> Command {
     Command::Found(Found {
         cluster_id: cluster_id.to_owned(),
@@ -579,5 +584,6 @@ pub fn found(
         feature_level: FEATURE_LEVEL,
         issuance_mode: mode.into(),
         authority_scope: scope.into(),
+        has_safe_defaults,
     })
 }

@@ -199,6 +199,7 @@ impl Members {
             authority_scope: registry.cluster().authority_scope().as_str().to_owned(),
             scope_left: Vec::new(),
             rotation_waits: Vec::new(),
+            weak_defaults: Vec::new(),
             upstream: None,
             conditions: Vec::new(),
             leader_region: consensus

@@ -25,6 +25,8 @@ pub struct Config {
     pub trust_domain: TrustDomain,
     /// Directory of this node's state.
     pub data_dir: PathBuf,
+    /// The set of defaults that the other values follow.
+    pub defaults: super::Defaults,
     /// Region of this node.
     pub region: Option<String>,
     /// Lowest severity that is logged at the start.

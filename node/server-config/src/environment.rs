@@ -254,7 +254,7 @@ fn check_socket_dir(path: &Path) -> Result<(), String> {
 
 /// Checks that the missing parents of `path` can be created: the nearest one that exists must be
 /// writable.
-fn check_nearest_parent(path: &Path) -> Result<(), String> {
+pub(super) fn check_nearest_parent(path: &Path) -> Result<(), String> {
     let mut parents = path.ancestors().skip(1);
     // A relative path ends with an empty one.
     let existing = parents.find_map(|parent| match parent.as_os_str().is_empty() {

@@ -73,6 +73,8 @@ pub struct DiskKeys {
     pub passphrase_file: Option<PathBuf>,
     /// File with the passphrase that it replaces.
     pub previous_passphrase_file: Option<PathBuf>,
+    /// Whether the administrator has chosen to do without a passphrase.
+    pub allow_unencrypted: bool,
 }
 
 /// Where the PIN of a token is.
@@ -152,9 +154,9 @@ impl TokenName {
 /// Reads `[keys]`.
 #[rustfmt::skip]
 pub(super) fn read(file: &mut ConfigFile, data_dir: Option<&Path>, plugins: &[PluginConfig]) -> Option<Keys> {
-    let backend = file.or("keys.backend", one_of(&["memory", "disk", "pkcs11", "plugin"]), "\"memory\"",
+    let backend = file.optional("keys.backend", one_of(&["memory", "disk", "pkcs11", "plugin"]), "required ([defaults](reference/configuration.md#defaults))",
         "Where the private keys of authorities are: `memory`, in this process, lost when it stops; `disk`, [in files on this machine](reference/keys.md#keys-on-disk); `pkcs11`, in an [HSM](guides/keys.md); `plugin`, in a [KeyManager plugin](reference/plugins.md#keymanager).");
-    let backend = Switch::new("keys.backend", backend);
+    let backend = Switch::new("keys.backend", backend.unwrap_or_else(|| "memory".to_owned()));
     let disk = disk(file, &backend, data_dir);
     let token = token(file, &backend, disk.as_ref());
     let shared = file.or("keys.plugin.shared", boolean(), "false",
@@ -175,10 +177,12 @@ pub(super) fn read(file: &mut ConfigFile, data_dir: Option<&Path>, plugins: &[Pl
 fn disk(file: &mut ConfigFile, backend: &Switch, data_dir: Option<&Path>) -> Option<DiskKeys> {
     let directory = file.optional("keys.disk.directory", path(), "required with `keys.backend = \"disk\"`",
         "Directory of the key files, outside `data_dir`. Created with mode 0700 if its parent exists. Only one process can use it at a time, and it must hold nothing else. With `keys.backend = \"pkcs11\"`, it has the old keys during a [move to an HSM](runbooks/move-to-an-hsm.md).");
-    let passphrase_file = file.optional("keys.disk.passphrase_file", path(), "key files are not encrypted",
+    let passphrase_file = file.optional("keys.disk.passphrase_file", path(), "this or `allow_unencrypted` is required with `keys.backend = \"disk\"` ([defaults](reference/configuration.md#defaults))",
         "File with the passphrase that encrypts the key files: 16 to 1024 bytes.");
     let previous_passphrase_file = file.optional("keys.disk.previous_passphrase_file", path(), "none",
         "File with the old passphrase, to [change it](reference/keys.md#protection). It is read only if `passphrase_file` does not open a key.");
+    let allow_unencrypted = file.or("keys.disk.allow_unencrypted", boolean(), "false",
+        "Allows key files without a passphrase. Anybody who can read them, or a copy of them, can then sign.");
     let is_moving = backend.choice == "pkcs11" && directory.is_some();
     if backend.choice == "pkcs11" && !is_moving && (passphrase_file.is_some() || previous_passphrase_file.is_some()) {
         file.report("keys.disk.directory", "is missing; name the directory of the old keys, or remove all of [keys.disk]");
@@ -191,7 +195,7 @@ fn disk(file: &mut ConfigFile, backend: &Switch, data_dir: Option<&Path>) -> Opt
         file.report("keys.disk.directory",
             "must be outside data_dir, because data_dir can be copied and deleted and keys must not be");
     }
-    Some(DiskKeys { directory, passphrase_file, previous_passphrase_file })
+    Some(DiskKeys { directory, passphrase_file, previous_passphrase_file, allow_unencrypted })
 }
 
 #[rustfmt::skip]

@@ -7,6 +7,7 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | `read`, `keys`, `upstream`, … | declare the keys: type, limits, default, description; and rules between them |
+//! | `defaults` | the defaults that decide how safe a cluster is, and which set of them applies |
 //! | `schema` | the list of all keys |
 //! | `scope`, [`values`] | which keys belong to the cluster; their values, to show, compare and pass on |
 //! | `overrides` | command-line flags that override keys |
@@ -19,6 +20,7 @@
 mod backup;
 mod built_in_attestors;
 mod checked;
+mod defaults;
 mod enrolment;
 mod environment;
 mod keys;
@@ -54,6 +56,7 @@ pub use checked::{
     Agents, Api, CaKeyType, CaSubject, Cluster, Config, HealthPaths, Issuance, Pacing, Peer, Raft,
     RaftProfile, Storage,
 };
+pub use defaults::Defaults;
 pub use enrolment::IsolatedParent;
 pub use keys::{DiskKeys, Keys, PinSource, Pkcs11, TokenName};
 pub use kubernetes::{BundleConfigMap, Kubernetes, StatefulSet};
@@ -213,7 +216,7 @@ impl Config {
             Some(variable) => expand(&text, variable).text,
             None => text,
         };
-        Self::parse_with(&text, &origin, overrides)
+        Self::parse_with(&text, &origin, overrides).map(Self::with_usable_socket)
     }
 
     /// Checks `text`; `origin` names it in errors.

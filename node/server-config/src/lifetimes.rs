@@ -20,9 +20,14 @@ const LEFT_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// The next root enters the bundle when half of the old one's lifetime is left, and at most this.
 const PREPARED_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
 
+/// For how long an agent that goes offline knows a valid root.
+pub(super) fn root_known_for(ca_ttl: Duration) -> Duration {
+    (ca_ttl / 2).min(PREPARED_MAX)
+}
+
 /// An agent that returns within `window` seconds must still know a valid root.
 pub(super) fn check_returns(ca_ttl: Duration, window: u32) -> Option<Problem> {
-    let known_for = (ca_ttl / 2).min(PREPARED_MAX);
+    let known_for = root_known_for(ca_ttl);
     let message = format!(
         "is longer than {}, after which an offline agent may know no valid root; set issuance.ca_ttl to twice \
          this value, and for more than 720h keep the agents' trust bundle up to date",

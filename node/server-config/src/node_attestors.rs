@@ -67,10 +67,10 @@ impl X509PopConfig {
 }
 
 /// Reads `[node_attestors]`.
-pub(super) fn read(file: &mut ConfigFile) -> NodeAttestors {
+pub(super) fn read(file: &mut ConfigFile, defaults: crate::Defaults) -> NodeAttestors {
     NodeAttestors {
         x509pop: x509pop(file),
-        built_in: built_in_attestors::read(file),
+        built_in: built_in_attestors::read(file, defaults),
     }
 }
 

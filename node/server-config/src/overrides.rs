@@ -26,7 +26,7 @@ pub struct Overrides {
     pub bind_address: Option<String>,
     /// The port in `api.address`.
     pub server_port: Option<u16>,
-    /// Does not open `upstream.enrolment_file`, the only file that parsing reads. The result then
+    /// Does not open `upstream.enrolment_file`. The result then
     /// lacks the parent, so no server may run with it.
     pub skips_enrolment: bool,
 }

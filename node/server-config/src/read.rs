@@ -26,18 +26,13 @@ use super::checked::{
 };
 use super::keys::{self, Keys};
 use super::raw::RawWeb;
-use super::{enrolment, kubernetes, node_attestors, schema, upstream, web};
+use super::{Defaults, defaults, enrolment, kubernetes, node_attestors, schema, upstream, web};
 
 /// Longest path of a Unix socket on Linux, in bytes.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// Bytes that the admin socket's temporary name adds to its directory.
 const SOCKET_TEMPORARY_BYTES: usize = 20;
 const STALE_ISSUANCE_LIMIT_DEFAULT: Duration = Duration::from_secs(600);
-const CA_TTL_LOCAL_DEFAULT: Duration = Duration::from_secs(24 * 3_600);
-const CA_TTL_HSM_DEFAULT: Duration = Duration::from_secs(8_760 * 3_600);
-/// With a parent cluster, which cannot revoke the certificate before it expires and renews it after
-/// half of its lifetime.
-const CA_TTL_PARENT_DEFAULT: Duration = Duration::from_secs(168 * 3_600);
 const INTERMEDIATE_TTL_DEFAULT: Duration = Duration::from_secs(24 * 3_600);
 /// An intermediate CA lives for at most a sixth of its authority's lifetime: the time that an
 /// authority has left when the next one becomes active.
@@ -51,6 +46,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     let trust_domain = trust_domain.and_then(|name| file.check("trust_domain", TrustDomain::parse(&name)));
     let data_dir = file.required("data_dir", path(),
         "Directory of this server's state. Created with mode 0700, with its parents. Only one process can use it at a time.");
+    let defaults = defaults::read(file, data_dir.as_deref());
     let region = file.optional("region", text(63), "none",
         "Name of the [region](guides/regions.md) that this server is in. Agents with the same `region` prefer it.");
     let log_level = file.or("log_level", one_of(&["panic", "fatal", "error", "warn", "info", "debug", "trace"]), "\"info\"",
@@ -69,7 +65,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     let plugins = chancery_plugin::read_config(file, chancery_plugin::Program::Server);
     let api_address = file.or("api.address", bind(), "\"0.0.0.0:8081\"",
         "Address of the agent port. The port is open only while the server has a valid SVID of its own.");
-    let api = api(file, api_address);
+    let api = api(file, api_address, defaults);
     let tls = chancery_tls::Policy::read(file);
     let web_tls = tls.read_web(file);
     let ratelimit = ratelimit::read(file);
@@ -106,11 +102,11 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     };
     let margin = chancery_cluster::disk::Margin { min_free: storage.min_free, reserve: storage.reserve };
     let audit = chancery_audit::Settings::read(file, data_dir.as_deref(), margin);
-    let issuance = issuance(file);
+    let issuance = issuance(file, defaults);
+    let return_within = file.optional("agents.return_within", duration(Duration::ZERO, 365 * DAY), "`\"720h\"`; without an upstream CA, at most half of `issuance.ca_ttl` ([defaults](reference/configuration.md#defaults))",
+        "For this long after its SVID has expired, `chancery-agent` may [return](guides/agent/return.md) with the key of that SVID, without a new join token. `\"0s\"`: never. Set the same value on every server.");
     let agents = Agents {
-        return_within: file.optional("agents.return_within", duration(Duration::ZERO, 365 * DAY), "agents cannot return",
-            "For this long after its SVID has expired, `chancery-agent` may [return](guides/agent/return.md) with the key of that SVID, without a new join token. Set the same value on every server.")
-            .map_or(0, |window| u32::try_from(window.as_secs()).unwrap_or(u32::MAX)),
+        return_within: 0,
         prune_expired_for: file.optional("agents.prune_expired_for", duration(SECOND, 3_653 * DAY), "agents are not pruned",
             "Evicts agents whose SVID expired this long ago; checked every hour. Banned agents stay. Must be the same on every server, because the leader evicts. SPIRE: `prune_attested_nodes_expired_for`."),
         prune_batch_size: file.or("agents.prune_batch_size", integer(1, 100_000), "1000",
@@ -119,7 +115,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
             "Also evicts agents that cannot attest again by themselves, such as those with a join token. SPIRE: `prune_tofu_nodes`."),
     };
     let keys = keys::read(file, data_dir.as_deref(), &plugins);
-    let node_attestors = node_attestors::read(file);
+    let node_attestors = node_attestors::read(file, defaults);
     let kubernetes = kubernetes::read(file, trust_domain.as_ref(), peer_advertise.as_ref(), &cluster);
     let backup = super::backup::read(file);
     let recovery = super::recovery::read(file, &cluster);
@@ -127,6 +123,8 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     let mut upstream = upstream::read(file, keys.as_ref(), &plugins);
     let isolated_parent = enrolment::read(file, trust_domain.as_ref(), &mut upstream, overrides);
     let issuance = issuance(file, keys.as_ref(), upstream.as_ref());
+    let return_within = return_within.unwrap_or(defaults.return_within(upstream.is_none().then_some(issuance.ca_ttl)));
+    let agents = Agents { return_within: u32::try_from(return_within.as_secs()).unwrap_or(u32::MAX), ..agents };
     let platforms = chancery_platform::Platform::read_all(file, issuance.jwt_issuer.as_deref(), &sign_in);
     let metrics = file.optional("metrics.address", bind(), "no listener",
         "Address that serves `/metrics` over HTTP, or over HTTPS with `[metrics.tls]`. May be the same as `health.address`.");
@@ -152,7 +150,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     let raw = file.table(schema::WEB).try_into();
     let web = file.check("", raw).map(|raw: RawWeb| {
         let issuer = issuance.jwt_issuer.as_deref();
-        web::check(raw.federation, raw.oidc, trust_domain.as_ref(), issuer, &others, &mut file.problems)
+        web::check(raw.federation, raw.oidc, trust_domain.as_ref(), issuer, &others, defaults, &mut file.problems)
     });
     if web.as_ref().is_some_and(|web| web.token_endpoint.is_some()) && !(issuance.enable_wags && issuance.enable_access_tokens) {
         file.report("oidc.token_endpoint", "exchanges WAGs for access tokens; set issuance.enable_wags and issuance.enable_access_tokens");
@@ -160,6 +158,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     Some(Config {
         trust_domain: trust_domain?,
         data_dir: data_dir?,
+        defaults,
         region,
         log_level,
         log_format,
@@ -200,14 +199,15 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
 }
 
 #[rustfmt::skip]
-fn api(file: &mut ConfigFile, listen: SocketAddr) -> Option<Api> {
+fn api(file: &mut ConfigFile, listen: SocketAddr, defaults: Defaults) -> Option<Api> {
     let advertise = file.optional("api.advertise", address(), "`api.address`; required if that is a wildcard",
         "Address at which agents and other servers reach `api.address`. Servers and Chancery's agents learn it from the cluster.");
     let advertise = advertised(file, "api", listen, advertise);
     let external_address = file.optional("api.external_address", address(), "none",
         "Address at which clients in other networks reach the cluster, such as a load balancer that passes TLS through. Invitations and enrolments name it [instead of the servers](reference/invitations.md#addresses).");
-    let admin_socket = file.or("api.admin_socket", path(), "\"/tmp/spire-server/private/api.sock\"",
-        "Unix socket for administration (mode 0770). The default is where SPIRE's command line looks. Its directory and all parent directories must belong to root or the server's user. Below a directory that everybody can write to, such as `/tmp`, `chancery` commands accept only a server that runs as root or as the caller.");
+    let admin_socket = file.optional("api.admin_socket", path(), "`\"/run/chancery/api.sock\"` ([defaults](reference/configuration.md#defaults))",
+        "Unix socket for administration (mode 0770). Its directory and all parent directories must belong to root or the server's user. Below a directory that everybody can write to, such as `/tmp`, `chancery` commands accept only a server that runs as root or as the caller.");
+    let admin_socket = admin_socket.unwrap_or_else(|| defaults.admin_socket().into());
     check_socket(file, &admin_socket);
     let max_connections: u32 = file.or("api.max_connections", integer(1, 1_000_000), "10000",
         "Most open connections on the agent port; further ones are closed at once. The server raises its limit of open files as far as it may, and accepts only as many connections as that limit allows, even if it is lowered later. It refuses agents while fewer than 64 descriptors are left (with a limit below 256: a quarter of it).");
@@ -275,6 +275,7 @@ fn cluster(file: &mut ConfigFile) -> Cluster {
 #[rustfmt::skip]
 fn issuance(
     file: &mut ConfigFile,
+    defaults: Defaults,
 ) -> impl FnOnce(&mut ConfigFile, Option<&Keys>, Option<&Upstream>) -> Issuance + use<> {
     let mode: Option<String> = file.optional("issuance.mode", one_of(&["direct", "intermediate"]), "`\"direct\"`",
         "Which key signs X.509-SVIDs. `direct`: the authority's key. `intermediate`: a short-lived CA key in each server's memory, so that servers can sign X.509-SVIDs while the HSM is unavailable ([issuance modes](concepts/authorities.md#issuance-modes)). Used when the cluster is created; later change it with `chancery issuance mode`.");
@@ -290,7 +291,7 @@ fn issuance(
         "Lifetime of a JWT-SVID if its entry sets none.");
     let server_svid_ttl = file.or("issuance.server_svid_ttl", duration(5 * SECOND, 30 * DAY), "\"24h\"",
         "Lifetime of this server's own SVID, which is renewed after half of it.");
-    let ca_ttl = file.optional("issuance.ca_ttl", duration(30 * SECOND, 3_653 * DAY), "`\"24h\"` with keys in memory, on disk or in a plugin; `\"8760h\"` with keys in an HSM, or `\"168h\"` if a parent cluster signs them",
+    let ca_ttl = file.optional("issuance.ca_ttl", duration(30 * SECOND, 3_653 * DAY), "`\"8760h\"`; `\"168h\"` below a parent cluster; `\"24h\"` with keys in memory ([defaults](reference/configuration.md#defaults))",
         "Lifetime of a new authority. An SVID expires no later than the authority that signed it.");
     let stale_issuance_limit = file.optional("issuance.stale_issuance_limit", duration(Duration::ZERO, 30 * DAY), "`\"10m\"`, or `issuance.agent_ttl` if that is shorter",
         "Time since a quorum last confirmed this server's state after which the server stops issuing. At most `issuance.agent_ttl`. `\"0s\"` is strict: every SVID needs a confirmation made after its request arrived.");
@@ -338,11 +339,8 @@ fn issuance(
                 format_duration(agent_ttl)
             ));
         }
-        let ca_ttl = ca_ttl.unwrap_or(match (keys, upstream) {
-            (Some(Keys::Memory | Keys::Disk(_) | Keys::Plugin { .. }) | None, _) => CA_TTL_LOCAL_DEFAULT,
-            (Some(Keys::Pkcs11(_)), Some(Upstream::Parent(_))) => CA_TTL_PARENT_DEFAULT,
-            (Some(Keys::Pkcs11(_)), _) => CA_TTL_HSM_DEFAULT,
-        });
+        let has_parent = matches!(upstream, Some(Upstream::Parent(_)));
+        let ca_ttl = ca_ttl.unwrap_or(defaults.ca_ttl(keys.unwrap_or(&Keys::Memory), has_parent));
         let intermediate_max = ca_ttl / INTERMEDIATE_DIVISOR;
         let intermediate_ttl = intermediate_ttl.unwrap_or(INTERMEDIATE_TTL_DEFAULT.min(intermediate_max));
         if intermediate_ttl > intermediate_max {

@@ -72,7 +72,7 @@ pub(super) const WEB: &[Key] = &[
         "Unix socket that serves OIDC discovery without TLS, for a proxy. Every local user may connect."),
     key("oidc.jwks_uri", Kind::Text { bytes_max: 2_048 }, Absent("`/keys` below the issuer"),
         "URL of the key set in the discovery document, if relying parties get it from elsewhere."),
-    key("oidc.own_keys_only", Kind::Bool, Absent("`false`"),
+    key("oidc.own_keys_only", Kind::Bool, Absent("`true` ([defaults](reference/configuration.md#defaults))"),
         "Limits the [key set](reference/oidc.md#size-of-the-key-set) to this cluster's own JWT keys, also for `oidc export`."),
     key("oidc.verifier_cache", span(seconds(1), seconds(7 * DAY)), Absent("`\"10m\"`"),
         "How long relying parties cache the key set. A [rotation](concepts/authorities.md#who-a-rotation-waits-for) waits this long before a new key signs."),

@@ -10,6 +10,7 @@ use chancery_config::{Kind, WhenAbsent};
 use super::schema::KEYS;
 use super::*;
 
+mod defaults;
 mod keys;
 mod kubernetes;
 mod machine;
@@ -51,7 +52,7 @@ fn parse_minimal_file_returns_the_documented_defaults() {
     assert_eq!(config.peer.advertise.as_str(), "127.0.0.1:8082");
     assert_eq!(
         config.api.admin_socket,
-        PathBuf::from("/tmp/spire-server/private/api.sock")
+        PathBuf::from("/run/chancery/api.sock")
     );
     assert_eq!(
         config.api.limits.max_connection_age,
@@ -72,7 +73,7 @@ fn parse_minimal_file_returns_the_documented_defaults() {
     assert_eq!(
         config.agents,
         Agents {
-            return_within: 0,
+            return_within: 12 * 3_600,
             prune_expired_for: None,
             prune_batch_size: 1000,
             prune_tofu: false
@@ -200,7 +201,7 @@ fn parse_key_in_wrong_section_suggests_the_right_one() {
 fn parse_agents_section_returns_its_values() {
     let text = "[agents]\nprune_expired_for = '720h'\nprune_batch_size = 5\nprune_tofu = true";
     let expected = Agents {
-        return_within: 0,
+        return_within: 12 * 3_600,
         prune_expired_for: Some(Duration::from_secs(720 * 3_600)),
         prune_batch_size: 5,
         prune_tofu: true,
@@ -536,6 +537,7 @@ fn documentation_lists_the_keys_of_the_schema() {
 fn sample_configuration_is_valid() {
     let config = Config::load(std::path::Path::new("../../deploy/chancery.example.toml")).unwrap();
     assert_eq!(config.cluster.peers.len(), 3);
+    assert!(config.admin_ids.is_empty() && config.missing_choices().is_empty());
     // Prometheus gives the ports from 9100 to 9999 to exporters, which run on the same hosts.
     let ports = [config.metrics, config.health].map(|address| address.unwrap().port());
     assert!(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Read as _;
+use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use chancery_base::duration::{format_duration, parse_duration};
@@ -230,7 +231,7 @@ fn paths() -> impl Iterator<Item = String> {
     scope::switches().chain(KEYS.iter().map(|key| key.path.to_owned()))
 }
 
-fn get<'a>(table: &'a Table, path: &str) -> Option<&'a Value> {
+pub(crate) fn get<'a>(table: &'a Table, path: &str) -> Option<&'a Value> {
     match path.split_once('.') {
         Some((section, rest)) => get(table.get(section)?.as_table()?, rest),
         None => table.get(path),
@@ -304,10 +305,21 @@ fn default(key: &Key) -> Option<Value> {
     Some(normal(key, &literal.parse().ok()?))
 }
 
-/// Defaults that depend on other keys.
+/// Defaults that depend on other keys, or on the set of defaults.
 fn derived(config: &Config, path: &str) -> Option<Value> {
     let issuance = &config.issuance;
     Some(Value::String(match path {
+        "defaults" => config.defaults.as_str().to_owned(),
+        "keys.backend" => "memory".to_owned(),
+        "api.admin_socket" => config.api.admin_socket.display().to_string(),
+        "agents.return_within" => {
+            format_duration(Duration::from_secs(config.agents.return_within.into()))
+        }
+        "oidc.own_keys_only" => return Some(config.web.own_keys_only.into()),
+        "node_attestors.http_challenge.allow_non_root_ports" => {
+            let attestors = &config.node_attestors.built_in;
+            return attestors.allows_non_root_ports().map(Value::from);
+        }
         "api.advertise" => config.api.advertise.to_string(),
         "peer.advertise" => config.peer.advertise.to_string(),
         "issuance.ca_ttl" => format_duration(issuance.ca_ttl),

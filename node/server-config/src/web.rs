@@ -186,6 +186,7 @@ pub(super) fn check(
     own: Option<&TrustDomain>,
     jwt_issuer: Option<&str>,
     others: &[(&str, Option<SocketAddr>)],
+    defaults: crate::Defaults,
     problems: &mut Vec<Problem>,
 ) -> Web {
     let addresses = [
@@ -214,7 +215,7 @@ pub(super) fn check(
             .verifier_cache
             .as_ref()
             .map_or(VERIFIER_CACHE, |time| time.0),
-        own_keys_only: oidc.own_keys_only.unwrap_or(false),
+        own_keys_only: oidc.own_keys_only.unwrap_or(defaults.own_keys_only()),
         introspection: introspection(&oidc, own, problems),
         platform_rate_per_source: oidc.token_rate_per_source.unwrap_or(TOKEN_RATE_PER_SOURCE),
         token_endpoint: token_endpoint(&oidc, problems),

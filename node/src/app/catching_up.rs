@@ -26,12 +26,13 @@ use super::running::Removed;
 use super::signals::StopSignals;
 use super::storage::OpenStorage;
 
-/// Whether the server stopped because its disk is an older copy or its log has diverged.
+/// Whether the server stopped because its disk is an older copy, its log has diverged, or its cluster has other defaults.
 pub(super) fn must_start_again(error: &anyhow::Error) -> bool {
-    matches!(
-        error.downcast_ref(),
-        Some(ConsensusError::RolledBack(_) | ConsensusError::Diverged(_))
-    )
+    error.is::<super::joining::OtherDefaults>()
+        || matches!(
+            error.downcast_ref(),
+            Some(ConsensusError::RolledBack(_) | ConsensusError::Diverged(_))
+        )
 }
 
 /// Notes such a reason for the next start.

@@ -11,6 +11,7 @@ use chancery_hsm::disk::check_passphrase;
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_server_config::{Config, Finding, Prevents, Problem};
 
+use super::data_dir::store_path;
 use super::node::{check_high_water, load_record};
 use super::ports;
 use super::settings::disk_config;
@@ -28,11 +29,16 @@ pub(crate) fn check_start(config: &Config) -> Result<Vec<Problem>, Vec<Problem>>
     };
     let (fatal, others): (Vec<_>, Vec<_>) =
         config.check_environment().into_iter().partition(is_fatal);
-    let problems = |findings: Vec<Finding>| findings.into_iter().map(|f| f.problem).collect();
+    let problems = |findings: Vec<Finding>| Vec::from_iter(findings.into_iter().map(|f| f.problem));
+    let mut fatal = problems(fatal);
+    // Any other node may be about to join a cluster that has defaults for these choices.
+    if is_member(config) || founds_alone(config) {
+        fatal.extend(config.missing_choices());
+    }
     if fatal.is_empty() {
         Ok(problems(others))
     } else {
-        Err(problems(fatal))
+        Err(fatal)
     }
 }
 
@@ -46,6 +52,9 @@ pub(crate) fn check_all(config: &Config) -> Result<(), Vec<Problem>> {
     let findings = config.check_environment().into_iter();
     let mut problems: Vec<_> = findings.map(|finding| finding.problem).collect();
     problems.extend(ports::check(config));
+    if is_member(config) || config.cluster.join_token_file.is_none() {
+        problems.extend(config.missing_choices());
+    }
     let mut report = |key: &str, outcome: anyhow::Result<()>| {
         // One problem of a key is enough, because others may follow from it.
         if let Err(error) = outcome
@@ -65,6 +74,21 @@ pub(crate) fn check_all(config: &Config) -> Result<(), Vec<Problem>> {
     } else {
         Err(problems)
     }
+}
+
+fn is_member(config: &Config) -> bool {
+    let record = IdentityRecord::load(&config.data_dir);
+    record.is_ok_and(|record| record.is_some_and(|record| record.node_id != 0))
+}
+
+/// Whether this start creates a cluster of one node.
+fn founds_alone(config: &Config) -> bool {
+    let has_state =
+        store_path(&config.data_dir).exists() || has_unfinished_restore(&config.data_dir);
+    config.cluster.peers == std::slice::from_ref(&config.peer.advertise)
+        && config.cluster.join_token_file.is_none()
+        && config.recovery.is_none()
+        && !has_state
 }
 
 /// Whether this node has started before. One whose record cannot be read has not.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, bail};
 use chancery_base::environment::uuid_v4;
 use chancery_raft_store::identity_record::IdentityRecord;
-use chancery_server_config::Config;
+use chancery_server_config::{Config, Defaults};
 
 use super::node::load_or_create_record;
 use super::own_files::{check_owner, give_to_owner};
@@ -78,8 +78,8 @@ pub(crate) fn lock_data_dir(dir: &Path) -> anyhow::Result<LockedDataDir> {
 /// tokens. Returns the cluster id.
 ///
 /// # Errors
-/// The node belongs to a cluster already, its configuration lists peers or has a join token, a
-/// server runs on the data directory, or the identity record cannot be written.
+/// The node belongs to a cluster already, its configuration lists peers, has a join token or
+/// lacks a choice, a server runs on the data directory, or the identity record cannot be written.
 pub fn init_cluster(config: &Config) -> anyhow::Result<String> {
     if config.cluster.peers.len() > 1 {
         bail!(
@@ -89,6 +89,9 @@ pub fn init_cluster(config: &Config) -> anyhow::Result<String> {
     }
     if config.cluster.join_token_file.is_some() {
         bail!("[cluster] join_token_file is for joining a cluster: remove it to create one");
+    }
+    if let Some(why) = config.unfit_to_found() {
+        bail!(why);
     }
     let _lock = lock_data_dir(&config.data_dir)?;
     let mut record = load_or_create_record(config)?;
@@ -103,6 +106,7 @@ pub fn init_cluster(config: &Config) -> anyhow::Result<String> {
     }
     record.cluster_id = uuid_v4();
     record.node_id = 1;
+    record.has_safe_defaults = config.defaults == Defaults::Safe;
     record.save(&config.data_dir)?;
     Ok(record.cluster_id)
 }

@@ -86,7 +86,7 @@ pub(super) async fn obstacle(config: &Config) -> Option<String> {
                 id = chancery_base::printable(&former.id),
             ))
         }
-        Ok(_) => missing_key(config),
+        Ok(_) => config.unfit_to_found().or_else(|| missing_key(config)),
     };
     CLUSTER_NOT_FOUNDED.set("", why.as_ref());
     if why.is_some() {

@@ -38,6 +38,7 @@ pub(super) async fn found_cluster(
         &node.peer_tls,
         config.issuance.mode.unwrap_or(IssuanceMode::Direct),
         authority_scope(config),
+        node.record.has_safe_defaults,
     );
     tasks.spawn(propose_founding(
         state,

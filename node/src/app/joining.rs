@@ -11,7 +11,7 @@ use chancery_base::secrets::join_token;
 use chancery_cluster::formation::{self, Ways};
 use chancery_cluster::progress::Progress;
 use chancery_cluster::token::{NodeToken, TEXT_BYTES_MAX};
-use chancery_server_config::Config;
+use chancery_server_config::{Config, Defaults};
 use chancery_transport::TcpPort;
 
 use super::admin_port::AdminPort;
@@ -19,9 +19,16 @@ use super::host::Host;
 use super::node::Node;
 use super::signals::StopSignals;
 
+/// The node has joined or restored a cluster for which it must read its configuration again.
+#[derive(Debug, thiserror::Error)]
+#[error("the configuration must be read again with the defaults of this node's cluster")]
+pub(super) struct OtherDefaults;
+
 impl Node {
     /// Joins a cluster or forms one, unless the node belongs to one already. Returns the peer port,
     /// or `None` if a signal to stop arrived first.
+    ///
+    /// Fails with [`OtherDefaults`] if `config` was read before the node's cluster was known, and does not fit it.
     pub(super) async fn join_cluster(
         &mut self,
         config: &Config,
@@ -31,6 +38,7 @@ impl Node {
         stop: &mut StopSignals,
     ) -> anyhow::Result<Option<TcpPort>> {
         if self.record.node_id != 0 {
+            self.check_defaults(config)?;
             return Ok(Some(peer_port));
         }
         let ways = configured_ways(config)?;
@@ -53,13 +61,26 @@ impl Node {
         record.cluster_id = formed.cluster_id;
         record.node_id = formed.node_id;
         record.pins = formed.pins;
+        record.has_safe_defaults = match formed.founder {
+            true => config.defaults == Defaults::Safe,
+            false => formed.has_safe_defaults,
+        };
         record.save(&config.data_dir)?;
         tracing::info!(cluster = %record.cluster_id, node = record.node_id, founder = formed.founder, "member of the cluster");
         CLUSTER_NOT_FOUNDED.clear("");
+        self.check_defaults(config)?;
         admin_port.formed();
         // Formation has closed the port.
         let peer_port = TcpPort::bind(config.peer.address).context("[peer] address")?;
         Ok(Some(peer_port))
+    }
+
+    fn check_defaults(&self, config: &Config) -> Result<(), OtherDefaults> {
+        if config.fits(&self.record) {
+            return Ok(());
+        }
+        tracing::info!("starting again: {OtherDefaults}");
+        Err(OtherDefaults)
     }
 }
 

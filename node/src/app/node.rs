@@ -56,6 +56,7 @@ pub(super) fn load_or_create_record(config: &Config) -> anyhow::Result<IdentityR
         pins: Vec::new(),
         behind: false,
         diverged: false,
+        has_safe_defaults: false,
     };
     record.save(&config.data_dir)?;
     Ok(record)

@@ -171,6 +171,7 @@ fn install(
         pins: Vec::new(),
         behind: false,
         diverged: false,
+        has_safe_defaults: begun.has_safe_defaults,
     };
     let report = checked.replay.report(&begun.withdrawal_results);
     report.save(staged.path())?;

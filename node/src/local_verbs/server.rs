@@ -8,7 +8,8 @@ use anyhow::Context as _;
 use chancery_admin_client::Host;
 use chancery_commands::ServerFlags;
 use chancery_issuance::upstream::Settings as Upstream;
-use chancery_server_config::migrate::SingleNode;
+use chancery_raft_store::identity_record::IdentityRecord;
+use chancery_server_config::migrate::{Datastore, SingleNode};
 use chancery_server_config::{Config, ConfigErrors, Overrides, Problem};
 
 use super::migrate::ServerConf;
@@ -38,7 +39,11 @@ fn checked(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Result<(Config, V
             let SingleNode {
                 mut config,
                 warnings,
+                datastore,
             } = conf.single_node()?;
+            if !flags.start_empty {
+                keep_spires_data(&config, datastore.as_ref())?;
+            }
             create_spire_data_dir(&config)?;
             serve_ipv6_too(&mut config);
             (config, warnings)
@@ -50,6 +55,21 @@ fn checked(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Result<(Config, V
     warnings.extend(warnings_of(&config));
     warnings.extend(dash.map(|text| Problem::new("", text)));
     Ok((config, warnings))
+}
+
+/// Refuses a first start in the place of a SPIRE server that has data.
+fn keep_spires_data(config: &Config, datastore: Option<&Datastore>) -> anyhow::Result<()> {
+    let is_first = matches!(
+        IdentityRecord::path(&config.data_dir).try_exists(),
+        Ok(false)
+    );
+    match datastore.and_then(Datastore::sign_of_data) {
+        Some(sign) if is_first => anyhow::bail!(
+            "{sign}, and this server cannot read it. It would start with a new CA and without SPIRE's entries, agents and bans. \
+             To keep them, use `chancery migrate` (docs/guides/migration.md). To start without them, add -startEmpty once"
+        ),
+        _ => Ok(()),
+    }
 }
 
 fn warnings_of(config: &Config) -> Vec<Problem> {

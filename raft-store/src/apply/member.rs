@@ -41,6 +41,7 @@ pub(super) fn found(txn: &mut Txn<'_>, command: &Found) -> Ruling {
         feature_level: command.feature_level,
         issuance_mode: command.issuance_mode,
         authority_scope: command.authority_scope,
+        has_safe_defaults: command.has_safe_defaults,
         ..Cluster::default()
     });
     admit(txn, founder)

@@ -36,6 +36,9 @@ pub struct Found {
     /// Authority scope with which the cluster starts: the founder's.
     #[prost(enumeration = "AuthorityScope", tag = "76")]
     pub authority_scope: i32,
+    /// See [`crate::model::Cluster::has_safe_defaults`]. Set from feature level 25.
+    #[prost(bool, tag = "110")]
+    pub has_safe_defaults: bool,
 }
 
 /// See [`super::Command::AdmitMember`].

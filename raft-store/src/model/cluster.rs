@@ -178,6 +178,9 @@ pub struct Cluster {
     /// Counts the commands by which people have taken access away, so that a backup follows each.
     #[prost(uint64, tag = "102")]
     pub withdrawals: u64,
+    /// Whether it was founded with the safe defaults of the configuration, which releases before 0.6.0 lacked.
+    #[prost(bool, tag = "110")]
+    pub has_safe_defaults: bool,
 }
 
 impl Cluster {

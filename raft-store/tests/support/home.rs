@@ -84,6 +84,7 @@ pub(crate) fn identity(node_id: u64) -> IdentityRecord {
         pins: Vec::new(),
         behind: false,
         diverged: false,
+        has_safe_defaults: false,
     }
 }
 

@@ -20,7 +20,7 @@ def server(tables: str = "") -> Iterator[None]:
         data_dir = "{FOLDER}/data"
         api = {{ address = "{ADDRESS}", admin_socket = "{FOLDER}/api.sock" }}
         peer.address = "127.0.0.1:18082"
-        keys = {{ backend = "disk", disk.directory = "{FOLDER}/keys" }}
+        keys = {{ backend = "disk", disk.directory = "{FOLDER}/keys", disk.allow_unencrypted = true }}
         {tables}
     """)
     if not (FOLDER / "data").exists():

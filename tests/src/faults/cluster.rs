@@ -281,7 +281,7 @@ fn configuration(dir: &Path, index: usize, home: &Path, shape: Shape, module: &s
         );
     }
     format!(
-        "trust_domain = \"{TRUST_DOMAIN}\"\ndata_dir = \"{home}/data/node\"\n\n\
+        "defaults = \"spire\"\ntrust_domain = \"{TRUST_DOMAIN}\"\ndata_dir = \"{home}/data/node\"\n\n\
          [api]\naddress = \"{address}:{API_PORT}\"\nadmin_socket = \"{home}/api.sock\"\n\n\
          [peer]\naddress = \"{address}:{PEER_PORT}\"\nadvertise = {own}\n\n\
          [cluster]\npeers = [{peers}]\nsecret_file = \"{dir}/secret\"\n\n\

@@ -22,7 +22,7 @@ files() {
         writes at 1 department enrol shop -write - -o "$format"
         grep nodes text
         printf '%s\n' 'trust_domain = "example.org"' 'data_dir = "shop"' "api.address = '127.0.0.1:$((PORT + 6))'" "api.admin_socket = '$PWD/socket'" \
-            'upstream.enrolment_file = "file"' >shop.toml
+            'keys.backend = "memory"' 'upstream.enrolment_file = "file"' >shop.toml
         chancery validate -config shop.toml
         writes at 1 debug bundle -file - -o "$format"
         is_archive

@@ -130,6 +130,26 @@ async fn run_with_spire_files_serves_svids_and_continues_after_conversion() -> a
 }
 
 #[tokio::test]
+async fn first_run_over_the_database_of_spire_needs_a_flag() -> anyhow::Result<()> {
+    let spire = Installation::new()?;
+    let data = spire.dir.path().join(".data");
+    std::fs::create_dir(&data)?;
+    std::fs::write(data.join("db"), "")?;
+    let refused = spire.output("spire-server run")?;
+    let said = text(&refused);
+    ensure!(
+        !refused.status.success() && said.contains("chancery migrate"),
+        "{said}"
+    );
+    ensure!(!data.join("chancery").exists());
+    let check = "spire-server healthcheck -socketPath private/api.sock";
+    for run in ["spire-server run -startEmpty", "spire-server run"] {
+        spire.start(run, "", check).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn log_of_refused_call_names_the_caller_at_level_error() -> anyhow::Result<()> {
     let spire = Installation::new()?;
     let admin = |verb: &str| format!("spire-server {verb} -socketPath private/api.sock");

@@ -44,6 +44,24 @@ All is well.
 }
 
 #[test]
+fn status_with_key_files_and_weak_defaults_names_both_and_passes_the_check() {
+    let mut status = cluster_status();
+    status.members.truncate(2);
+    for member in &mut status.members {
+        member.key_backend = "disk".into();
+    }
+    status.weak_defaults = vec!["a.key is not set".into()];
+    let outcome = with_counts(Answer::ok(STATUS, &status)).run("status -check");
+    assert_eq!(outcome.code, 0);
+    for line in [
+        "CA keys      : on disk (a copy of a server's disk has them)\n",
+        "Weak default : a.key is not set\n",
+    ] {
+        assert!(outcome.out.contains(line), "{}", outcome.out);
+    }
+}
+
+#[test]
 fn status_without_leader_does_not_wait_for_counts() {
     let mut status = cluster_status();
     status.members.truncate(2);

@@ -26,7 +26,7 @@ downwardAPI: {items: [{path: {{ $file }}, fieldRef: {fieldPath: "metadata.annota
 {{ mergeOverwrite (include "chancery.serverDefaults" . | fromYaml) (include "chancery.production" . | fromYaml) (deepCopy .Values.server.config) | toJson }}
 {{- end }}
 
-{{/* What `chancery init` sets. A parent cannot revoke the CA certificate of a department, so that is short-lived. */}}
+{{/* The lifetimes of a new cluster, also for one that was created before 0.6.0 and has shorter defaults. */}}
 {{- define "chancery.production" -}}
 {{- if or .Values.production .Values.backup.existingSecret }}
 issuance: {ca_ttl: {{ if and .Values.department.existingSecret (not .Values.department.isolated) }}168h{{ else }}8760h{{ end }}}
@@ -70,6 +70,8 @@ keys:
     directory: /var/lib/chancery/keys
     {{- if include "chancery.keysSecret" . }}
     passphrase_file: /run/secrets/chancery/passphrase
+    {{- else }}
+    allow_unencrypted: true
     {{- end }}
   {{- else }}
   {{- $_ := required "server.keys.existingSecret must name a Secret with the key `pin`" $keys.existingSecret }}
@@ -120,6 +122,10 @@ kubernetes:
       cluster_domain: {{ quote .Values.clusterDomain }}
       {{- with .Values.registrar.className }}
       class_name: {{ quote . }}
+      {{- end }}
+      owner_label: {{ include "chancery.ownerLabel" . }}
+      {{- with .Values.registrar.privilegedIDs }}
+      privileged_ids: {{ toJson . }}
       {{- end }}
       watch_classless: {{ .Values.registrar.watchClassless }}
       {{- if .Values.registrar.enforceDepartments }}

@@ -29,9 +29,12 @@ use self::instance::Instance;
 use self::organization::Accounts;
 pub use self::organization::{Organization, read_account_list};
 use crate::cloud::Endpoint;
-use crate::evidence::{Context as _, attestation, internal};
+use crate::evidence::{Context as _, attestation, denied, internal};
 use crate::{AttestError, Attestation, Challenger, Node, NodeAttestor};
 use chancery_template::AgentPath;
+
+/// In [`Settings::allowed_account_ids`], every account.
+pub const ANY_ACCOUNT: &str = "*";
 
 /// The configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +43,8 @@ pub struct Settings {
     pub access_key: Option<AccessKey>,
     /// Name of the role that is assumed in the account of each instance.
     pub assume_role: Option<String>,
+    /// The only accounts that may attest, unless it is empty.
+    pub allowed_account_ids: Vec<String>,
     /// One of [`PARTITIONS`].
     pub partition: String,
     /// Replaces the endpoints of all services.
@@ -159,6 +164,12 @@ impl NodeAttestor for AwsIid {
     ) -> Result<Attestation, AttestError> {
         let settings = &self.settings;
         let document = self.signers.verify(&payload)?;
+        let (account, allowed) = (&document.account_id, &settings.allowed_account_ids);
+        if !allowed.is_empty() && !allowed.iter().any(|id| id == ANY_ACCOUNT || id == account) {
+            return Err(denied(format!(
+                "account {account} is not in allowed_account_ids"
+            )));
+        }
         // A template that reads tags fails here. Its ID is known only after the call to EC2.
         let early_id = self.agent_id(&document, Value::Null).ok();
         if let Some(id) = &early_id {

@@ -354,8 +354,17 @@ impl Bootstrap for Admission {
             Refusal::Conflict => Status::unavailable("the cluster is not founded yet"),
             other => Status::failed_precondition(format!("the cluster refused: {other:?}")),
         })?;
+        let has_safe_defaults = {
+            let directory = self.consensus.registry().read();
+            // A member that has just joined may not have the first command yet.
+            if !directory.cluster().is_founded() {
+                return Err(Status::unavailable("this member is still catching up"));
+            }
+            directory.cluster().has_safe_defaults
+        };
         Ok(Response::new(wire::JoinResponse {
             proof,
+            has_safe_defaults,
             cluster_id: self.consensus.cluster_id().to_owned(),
             node_id: outcome.node_id,
             members: self.consensus.pins(),

@@ -36,6 +36,7 @@ fn endpoint(value: Value) -> Result<Endpoint, String> {
 
 #[rustfmt::skip]
 pub(super) fn aws_iid(file: &mut ConfigFile) -> Option<(aws_iid::Settings, Option<PathBuf>)> {
+    const ACCOUNTS: &str = "node_attestors.aws_iid.allowed_account_ids";
     let partition = or(file, "node_attestors.aws_iid.partition", || one_of(&aws_iid::PARTITIONS), "`\"aws\"`",
         "Partition of the roles that the server assumes, and of the organization. The section, even if empty, enables [`aws_iid`](reference/node-attestation.md#aws_iid).");
     let id = file.optional("node_attestors.aws_iid.access_key_id", text(128), "credentials of the environment or the instance",
@@ -44,6 +45,8 @@ pub(super) fn aws_iid(file: &mut ConfigFile) -> Option<(aws_iid::Settings, Optio
         "File with its secret. Read again every minute.");
     let assume_role = file.optional("node_attestors.aws_iid.assume_role", text(512), "none",
         "Name of a role that the server assumes in the account of each instance.");
+    let allowed_account_ids: Vec<String> = file.optional(ACCOUNTS, texts(ITEMS_MAX), "this or `verify_organization` is required with `assume_role` ([defaults](reference/configuration.md#defaults))",
+        "The only accounts whose instances may attest. `\"*\"` stands for every AWS account.").unwrap_or_default();
     let skip_block_device = or(file, "node_attestors.aws_iid.skip_block_device", boolean, "`false`",
         "Skips the check that the instance still has its first root volume.");
     let account_ids_for_local_validation = or(file, "node_attestors.aws_iid.account_ids_for_local_validation", || texts(ITEMS_MAX), "`[]`",
@@ -63,9 +66,13 @@ pub(super) fn aws_iid(file: &mut ConfigFile) -> Option<(aws_iid::Settings, Optio
     if id.is_some() != secret_file.is_some() {
         file.report("node_attestors.aws_iid.secret_access_key_file", "set both access_key_id and secret_access_key_file, or neither");
     }
+    let is_account = |id: &str| id == aws_iid::ANY_ACCOUNT || id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_digit());
+    if let Some(id) = allowed_account_ids.iter().find(|id| !is_account(id)) {
+        file.report(ACCOUNTS, format!("{id:?} is not an account ID; use 12 digits, or \"*\""));
+    }
     let access_key = id.zip(secret_file).map(|(id, secret_file)| AccessKey { id, secret_file });
     let settings = aws_iid::Settings {
-        access_key, assume_role, partition, endpoint, skip_block_device, account_ids_for_local_validation,
+        access_key, assume_role, allowed_account_ids, partition, endpoint, skip_block_device, account_ids_for_local_validation,
         disable_instance_profile_selectors, organization, agent_path: agent_path?,
     };
     Some((settings, certificates))

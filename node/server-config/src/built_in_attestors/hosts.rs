@@ -10,6 +10,7 @@ use chancery_config::{ConfigFile, boolean, integer, path, read_text, text, texts
 use chancery_template::{AgentPath, Method};
 
 use super::{agent_path, or};
+use crate::Defaults;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SshPop {
@@ -99,19 +100,21 @@ pub(super) fn sshpop(file: &mut ConfigFile) -> Option<SshPop> {
 }
 
 #[rustfmt::skip]
-pub(super) fn http_challenge(file: &mut ConfigFile) -> Option<Settings> {
+pub(super) fn http_challenge(file: &mut ConfigFile, defaults: Defaults) -> Option<Settings> {
     const PATTERNS: &str = "node_attestors.http_challenge.allowed_dns_patterns";
-    let patterns: Vec<String> = or(file, PATTERNS, || texts(256), "`[]`",
-        "Regular expressions, of which a host name must match one; anchor them with `^` and `$`. Empty: any name. The section, even if empty, enables [`http_challenge`](reference/node-attestation.md#http_challenge).");
+    let patterns: Vec<String> = file.optional(PATTERNS, texts(256), "required for [`http_challenge`](reference/node-attestation.md#http_challenge) ([defaults](reference/configuration.md#defaults))",
+        "Regular expressions, of which a host name must match one; anchor them with `^` and `$`. `\"*\"` matches any name.").unwrap_or_default();
     let required_port: Option<u16> = file.optional("node_attestors.http_challenge.required_port", integer(1, 65_535), "any port",
         "The only port that agents may name.");
-    let allow_non_root_ports: bool = or(file, "node_attestors.http_challenge.allow_non_root_ports", boolean, "`true`",
+    let allow_non_root_ports = file.optional("node_attestors.http_challenge.allow_non_root_ports", boolean(), "`false`, unless `required_port` is such a port ([defaults](reference/configuration.md#defaults))",
         "Whether agents may name ports from 1024, on which any user of a host can listen.");
     let tofu: bool = or(file, "node_attestors.http_challenge.tofu", boolean, "`true`",
         "Whether a host name attests [only once](reference/node-attestation.md#trust-on-first-use). `false` needs ports below 1024.");
     if !file.has_section("node_attestors.http_challenge") {
         return None;
     }
+    let requires_user_port = required_port.is_some_and(|port| port >= FIRST_USER_PORT);
+    let allow_non_root_ports = allow_non_root_ports.unwrap_or(requires_user_port || defaults.allows_non_root_ports());
     if !tofu && required_port.map_or(allow_non_root_ports, |port| port >= FIRST_USER_PORT) {
         file.report("node_attestors.http_challenge.tofu", "you can not turn off trust on first use (TOFU) when non-root ports are allowed");
     }

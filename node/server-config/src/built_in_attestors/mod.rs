@@ -13,7 +13,7 @@ use chancery_identity::pki::Certificate;
 use chancery_template::{AgentPath, Method};
 use chancery_transport::roots_file::read_roots;
 
-use super::Problem;
+use super::{Defaults, Problem};
 
 /// The enabled methods. Their files are not read yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -29,18 +29,41 @@ pub struct BuiltInAttestors {
     http_challenge: Option<http_challenge::Settings>,
 }
 
-pub(super) fn read(file: &mut ConfigFile) -> BuiltInAttestors {
+pub(super) fn read(file: &mut ConfigFile, defaults: Defaults) -> BuiltInAttestors {
     BuiltInAttestors {
         aws_iid: clouds::aws_iid(file),
         gcp_iit: clouds::gcp_iit(file),
         azure_imds: clouds::azure_imds(file),
         tpm_devid: hosts::tpm_devid(file),
         sshpop: hosts::sshpop(file),
-        http_challenge: hosts::http_challenge(file),
+        http_challenge: hosts::http_challenge(file, defaults),
     }
 }
 
 impl BuiltInAttestors {
+    pub(crate) fn lacks_dns_patterns(&self) -> bool {
+        let settings = self.http_challenge.as_ref();
+        settings.is_some_and(|settings| settings.allowed_dns_patterns.is_empty())
+    }
+
+    /// Without `assume_role`, EC2 finds only the instances of the server's own account.
+    pub(crate) fn lacks_aws_accounts(&self) -> bool {
+        self.aws_iid.as_ref().is_some_and(|(settings, _)| {
+            settings.assume_role.is_some()
+                && settings.organization.is_none()
+                && settings.allowed_account_ids.is_empty()
+        })
+    }
+
+    pub(crate) fn allows_non_root_ports(&self) -> Option<bool> {
+        Some(self.http_challenge.as_ref()?.allow_non_root_ports)
+    }
+
+    pub(crate) fn allows_any_port(&self) -> bool {
+        let settings = self.http_challenge.as_ref();
+        settings.is_some_and(|s| s.allow_non_root_ports && s.required_port.is_none())
+    }
+
     /// Reads the files and creates the attestors. Contacts no cloud.
     ///
     /// # Errors
@@ -179,7 +202,7 @@ mod tests {
     fn read_unsafe_or_incomplete_section_names_the_key() {
         for (section, key) in [
             (
-                "[node_attestors.http_challenge]\ntofu = false",
+                "[node_attestors.http_challenge]\ntofu = false\nallow_non_root_ports = true",
                 "http_challenge.tofu",
             ),
             (
@@ -189,6 +212,10 @@ mod tests {
             (
                 "[node_attestors.http_challenge]\nallowed_dns_patterns = ['(']",
                 "http_challenge.allowed_dns_patterns",
+            ),
+            (
+                "[node_attestors.aws_iid]\nallowed_account_ids = ['1234']",
+                "aws_iid.allowed_account_ids",
             ),
             ("[node_attestors.gcp_iit]", "gcp_iit.projectid_allow_list"),
             (

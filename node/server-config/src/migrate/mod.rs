@@ -5,5 +5,5 @@ mod spire;
 
 pub use chancery_config::spire::{Remark, expand};
 pub use spire::{
-    Invalid, SingleNode, Translation, single_node, translate, translate_source, validate,
+    Datastore, Invalid, SingleNode, Translation, single_node, translate, translate_source, validate,
 };

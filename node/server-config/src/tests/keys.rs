@@ -149,7 +149,7 @@ fn parse_disk_keys_requires_a_directory_outside_data_dir() {
         &keys("directory = '/keys'\npassphrase_file = '/pass'"),
     ))
     .unwrap();
-    assert_eq!(config.issuance.ca_ttl, Duration::from_secs(24 * 3_600));
+    assert_eq!(config.issuance.ca_ttl, Duration::from_secs(8_760 * 3_600));
     let Keys::Disk(disk) = &config.keys else {
         panic!("{:?}", config.keys)
     };

@@ -22,6 +22,7 @@ fn check_bundle_endpoint_returns_profile_with_certificate() {
     let nothing = Web {
         platform_rate_per_source: 1_000,
         verifier_cache: Duration::from_secs(600),
+        own_keys_only: true,
         ..Web::default()
     };
     assert_eq!(parse(MINIMAL).unwrap().web, nothing);

@@ -220,7 +220,12 @@ impl Cluster for ClusterService {
             .statuses()
             .into_values()
             .chain([self.this.node_status()]);
-        report.rotation_waits = statuses.flat_map(|status| status.rotation_waits).collect();
+        for status in statuses {
+            report.rotation_waits.extend(status.rotation_waits);
+            report.weak_defaults.extend(status.weak_defaults);
+        }
+        report.weak_defaults.sort();
+        report.weak_defaults.dedup();
         report.upstream = self.upstream();
         report.wrappable_keys = self.wrappable_keys;
         Ok(Response::new(report))

@@ -18,6 +18,9 @@ use super::hsm_check;
 
 /// A machine that has belonged to a cluster must not found another one when a script repeats its command.
 pub(super) fn is_unused(machine: &Machine<'_>, config: &Config) -> anyhow::Result<()> {
+    if let Some(why) = config.unfit_to_found() {
+        anyhow::bail!(why);
+    }
     let keys = match &config.keys {
         Keys::Disk(disk) => Some(disk.directory.clone()).filter(|dir| has_files(dir)),
         _ => None,

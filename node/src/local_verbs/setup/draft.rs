@@ -7,12 +7,13 @@ use std::process::Command;
 
 use anyhow::{Context as _, anyhow, ensure};
 use chancery_api::chancery::invite::v1::RedeemResponse;
+use chancery_base::duration::format_duration;
 use chancery_base::{environment, secrets};
 use chancery_commands::NodeFlags;
 use chancery_config::{parse_toml, read_text, set_key};
 use chancery_hsm::Pkcs11Uri;
 use chancery_issuance::upstream::parent::Enrolment;
-use chancery_server_config::{Config, Keys, PinSource, values};
+use chancery_server_config::{Config, Defaults, Keys, PinSource, values};
 use chancery_setup::{Machine, prompt};
 use tempfile::NamedTempFile;
 use toml::{Table, Value};
@@ -201,8 +202,9 @@ pub(super) fn has_files(dir: &Path) -> bool {
         .any(|entry| entry.path().is_file() && entry.file_name() != "lock")
 }
 
+/// The file names the lifetimes although they are defaults, because a backup of the state that is restored with it may
+/// be that of a cluster with SPIRE's set.
 fn for_production(flags: &NodeFlags, offer: &RedeemResponse) -> Table {
-    // A parent cannot revoke the CA certificate of a department, so that is short-lived.
     let is_below = Enrolment::parse(offer.enrolment.as_bytes())
         .is_ok_and(|file| file.trust_domain == file.parent_trust_domain);
     let mut table = Table::new();
@@ -211,12 +213,12 @@ fn for_production(flags: &NodeFlags, offer: &RedeemResponse) -> Table {
         "trust_domain",
         offer.trust_domain.as_str().into(),
     );
-    set_key(
-        &mut table,
-        "issuance.ca_ttl",
-        if is_below { "168h" } else { "8760h" }.into(),
-    );
-    set_key(&mut table, "agents.return_within", "720h".into());
+    for (key, time) in [
+        ("issuance.ca_ttl", Defaults::lasting_ca_ttl(is_below)),
+        ("agents.return_within", Defaults::Safe.return_within(None)),
+    ] {
+        set_key(&mut table, key, format_duration(time).into());
+    }
     if flags.per_node_keys {
         set_key(&mut table, "issuance.authority_scope", "per-node".into());
     }

@@ -103,7 +103,7 @@ fn validate_as_spire_server_checks_server_conf() {
 fn node(folder: &std::path::Path, more: &str) -> String {
     let file = folder.join("chancery.toml");
     let text = format!(
-        "trust_domain = 'example.org'\ndata_dir = '{0}/new/data'\n[api]\naddress = '127.0.0.1:18081'\n\
+        "trust_domain = 'example.org'\ndata_dir = '{0}/new/data'\nkeys.backend = 'memory'\n[api]\naddress = '127.0.0.1:18081'\n\
          admin_socket = '{0}/api.sock'\n{more}",
         folder.display()
     );

@@ -81,7 +81,7 @@ impl World {
         std::fs::create_dir_all(&home)?;
         let (region, address, at) = (REGIONS[host], Network::address(host), home.display());
         let config = format!(
-            "trust_domain = '{TRUST_DOMAIN}'\ndata_dir = '{at}/data'\nregion = '{region}'\n\
+            "defaults = 'spire'\ntrust_domain = '{TRUST_DOMAIN}'\ndata_dir = '{at}/data'\nregion = '{region}'\n\
              [api]\naddress = '{address}:{API_PORT}'\nadmin_socket = '{at}/api.sock'\n\
              [peer]\naddress = '{address}:{PEER_PORT}'\n\
              [metrics]\naddress = '{address}:{METRICS_PORT}'\n\

@@ -54,7 +54,7 @@ pub(super) async fn department(home: &Path, parent: &Path, port: u16) -> anyhow:
     )
     .await?;
     let config = format!(
-        "[api]\naddress = '127.0.0.1:{port}'\nadmin_socket = '{at}/api.sock'\n\
+        "defaults = 'spire'\n[api]\naddress = '127.0.0.1:{port}'\nadmin_socket = '{at}/api.sock'\n\
          [peer]\naddress = '127.0.0.1:{peer_port}'\n\
          [cluster]\npeers = ['127.0.0.1:{peer_port}']\nsecret_file = '{at}/secret'\n\
          [storage]\nreserve_mib = 0\n\

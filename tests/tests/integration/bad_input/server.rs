@@ -104,7 +104,7 @@ impl Setup {
     pub(crate) fn text(&self, rest: &str) -> String {
         let [api, peer, metrics, health] = self.ports;
         format!(
-            "trust_domain = \"example.org\"\ndata_dir = \"{}\"\n\
+            "defaults = \"spire\"\ntrust_domain = \"example.org\"\ndata_dir = \"{}\"\n\
              [api]\naddress = \"127.0.0.1:{api}\"\nadmin_socket = \"{}\"\n\
              [peer]\naddress = \"127.0.0.1:{peer}\"\n\
              [metrics]\naddress = \"127.0.0.1:{metrics}\"\n[health]\naddress = \"127.0.0.1:{health}\"\n{rest}",

@@ -94,6 +94,25 @@ pub(super) fn aws_config(dir: &Path, api: &StandIn, organization: &str) -> anyho
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn aws_iid_with_allowed_accounts_refuses_other_accounts() -> anyhow::Result<()> {
+    let (dir, api) = (tempfile::tempdir()?, StandIn::start(aws).await?);
+    let config = aws_config(dir.path(), &api, "")?.replace(
+        "[node_attestors.aws_iid.verify_organization]",
+        &format!("allowed_account_ids = ['{ACCOUNT}']"),
+    );
+    let cluster = start(1, &config)?;
+    for (account, expected) in [
+        ("222222222222", "is not in allowed_account_ids"),
+        (ACCOUNT, "/spire/agent/aws_iid/111111111111/eu-west-1/i-2"),
+    ] {
+        let instance = ec2_instance(dir.path(), "cloud", account, "i-2").await?;
+        let metadata = metadata(&instance)?;
+        expect(&cluster, AwsIid { metadata }, expected).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn aws_iid_signed_document_attests_and_other_evidence_fails() -> anyhow::Result<()> {
     let (dir, api) = (tempfile::tempdir()?, StandIn::start(aws).await?);
     let dir = dir.path();

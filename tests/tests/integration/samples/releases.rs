@@ -81,6 +81,35 @@ impl Stored {
         Ok(fs::write(self.path(node, "chancery.toml"), config)?)
     }
 
+    /// Configures a new node with a token from node 1.
+    fn configure_joiner(&self, node: u16) -> anyhow::Result<()> {
+        let token = self.path(1, "token");
+        let mut create = self.command("cluster token -socketPath")?;
+        fs::write(&token, run(create.arg(self.path(1, "api.sock")))?)?;
+        run(Command::new("chmod").arg("600").arg(&token))?;
+        let peer = format!("127.0.0.1:{}", self.ports.first() + 5);
+        self.configure(node, &peer, &format!("join_token_file = {token:?}"))
+    }
+
+    /// Returns the file as it was.
+    fn remove_keys_section(&self, node: u16) -> anyhow::Result<String> {
+        let path = self.path(node, "chancery.toml");
+        let complete = fs::read_to_string(&path)?;
+        let (rest, _) = complete.split_once("[keys]").context("no keys")?;
+        fs::write(path, rest)?;
+        Ok(complete)
+    }
+
+    /// The different values that the members have for a key.
+    fn values(&self, node: u16, key: &str) -> anyhow::Result<Vec<String>> {
+        let shown = self.cli(node, "config show")?;
+        let settings = shown["settings"].as_array().context("no settings")?;
+        let of_key = settings.iter().filter(|setting| setting["key"] == key);
+        Ok(of_key
+            .filter_map(|setting| setting["value"].as_str().map(str::to_owned))
+            .collect())
+    }
+
     fn path(&self, node: u16, name: &str) -> PathBuf {
         self.home.join(format!("node-{node}")).join(name)
     }
@@ -350,6 +379,87 @@ async fn server_run_three_killed_members_of_the_last_release_agree() -> anyhow::
     (1..=3).try_for_each(|node| stored.check_exports(node, &[]))
 }
 
+#[tokio::test]
+async fn minimal_file_keeps_its_values_after_an_upgrade_a_join_and_a_restore() -> anyhow::Result<()>
+{
+    let stored = Stored::unpack(LAST_RELEASE, "alone")?;
+    let keeps_its_values = async |node: u16, members: usize| {
+        let status = stored.ready(node, members).await?;
+        let weak = status["weak_defaults"].to_string();
+        ensure!(weak.contains("issuance.ca_ttl is not set"), "{status}");
+        for (key, value) in [
+            ("defaults", "\"spire\""),
+            ("issuance.ca_ttl", "\"24h\""),
+            ("agents.return_within", "\"0s\""),
+        ] {
+            ensure!(stored.values(node, key)? == [value], "{key}");
+        }
+        Ok(weak)
+    };
+    let first = stored.start(1, &[])?;
+    keeps_its_values(1, 1).await?;
+    run(&mut stored.local(1, "validate")?)?;
+    let backup = stored.path(1, "state.backup");
+    stored.cli(1, &format!("backup save -file {}", backup.display()))?;
+
+    stored.configure_joiner(2)?;
+    stored.remove_keys_section(2)?;
+    let second = stored.start(2, &[])?;
+    let weak = keeps_its_values(2, 2).await?;
+    ensure!(weak.contains("keys.backend is not set"), "{weak}");
+
+    drop((first, second));
+    fs::remove_dir_all(stored.path(1, "data"))?;
+    run(stored.local(1, "backup restore")?.arg("-file").arg(backup))?;
+    let _restored = stored.start(1, &[])?;
+    keeps_its_values(1, 1).await.map(drop)
+}
+
+#[tokio::test]
+async fn minimal_file_of_a_new_cluster_must_name_its_keys_and_gets_the_safe_values()
+-> anyhow::Result<()> {
+    let stored = Stored::unpack(LAST_RELEASE, "alone")?;
+    let has_safe_values = async |node: u16, members: usize| {
+        let status = stored.ready(node, members).await?;
+        ensure!(status["weak_defaults"].is_null(), "{status}");
+        ensure!(stored.values(node, "issuance.ca_ttl")? == ["\"8760h\""]);
+        ensure!(stored.values(node, "agents.return_within")? == ["\"720h\""]);
+        Ok(())
+    };
+    for folder in ["data", "keys"] {
+        fs::remove_dir_all(stored.path(1, folder))?;
+    }
+    let complete = stored.remove_keys_section(1)?;
+    for verb in ["validate", "server run", "cluster init"] {
+        let output = stored.local(1, verb)?.output()?;
+        let said = text(&output);
+        ensure!(
+            !output.status.success() && said.contains("keys.backend: is required"),
+            "{verb}: {said}"
+        );
+    }
+    fs::write(stored.path(1, "chancery.toml"), complete)?;
+    let first = stored.start(1, &[])?;
+    has_safe_values(1, 1).await?;
+    let backup = stored.path(1, "state.backup");
+    stored.cli(1, &format!("backup save -file {}", backup.display()))?;
+
+    // A node learns only by joining that its file is incomplete for this cluster.
+    stored.configure_joiner(2)?;
+    let complete = stored.remove_keys_section(2)?;
+    let said = stored.refusal(2).await?;
+    ensure!(said.contains("keys.backend: is required"), "{said}");
+    fs::write(stored.path(2, "chancery.toml"), complete)?;
+    let second = stored.start(2, &[])?;
+    has_safe_values(2, 2).await?;
+
+    drop((first, second));
+    fs::remove_dir_all(stored.path(1, "data"))?;
+    run(stored.local(1, "backup restore")?.arg("-file").arg(backup))?;
+    let _restored = stored.start(1, &[])?;
+    has_safe_values(1, 1).await
+}
+
 /// The cluster was founded by 0.4.0 and upgraded to 0.5.0, so its log begins at feature level 22.
 #[tokio::test]
 async fn new_member_after_two_upgrades_gets_a_snapshot_and_an_outdated_one_refuses()
@@ -362,12 +472,7 @@ async fn new_member_after_two_upgrades_gets_a_snapshot_and_an_outdated_one_refus
     stored.ready(1, 3).await?;
     stored.check_exports(1, &[])?;
 
-    let token = stored.path(1, "token");
-    let mut create = stored.command("cluster token -socketPath")?;
-    fs::write(&token, run(create.arg(stored.path(1, "api.sock")))?)?;
-    run(Command::new("chmod").arg("600").arg(&token))?;
-    let peer = format!("127.0.0.1:{}", stored.ports.first() + 5);
-    stored.configure(4, &peer, &format!("join_token_file = {token:?}"))?;
+    stored.configure_joiner(4)?;
     servers.push(stored.start(4, &soon)?);
     stored.ready(4, 4).await?;
     let said = stored.log(4);

@@ -34,6 +34,8 @@ pub(super) struct Report<'a> {
     authority_scope: &'a str,
     scope_left: &'a [String],
     rotation_waits: &'a [String],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    weak_defaults: &'a [String],
     upstream: Option<UpstreamReport<'a>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     wrappable_keys: bool,
@@ -133,6 +135,7 @@ impl<'a> From<&'a StatusResponse> for Report<'a> {
             authority_scope: &status.authority_scope,
             scope_left: &status.scope_left,
             rotation_waits: &status.rotation_waits,
+            weak_defaults: &status.weak_defaults,
             wrappable_keys: status.wrappable_keys,
             upstream: status.upstream.as_ref().map(|upstream| UpstreamReport {
                 chain_limits: &upstream.chain_limits,

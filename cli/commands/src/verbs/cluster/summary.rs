@@ -109,6 +109,8 @@ fn page(
     fields.extend(status.map(|status| ("Last backup", backups::line(status, now))));
     let waits = status.iter().flat_map(|status| &status.rotation_waits);
     fields.extend(waits.map(|wait| ("Rotation", chancery_base::printable(wait).into())));
+    let weak = status.iter().flat_map(|status| &status.weak_defaults);
+    fields.extend(weak.map(|line| ("Weak default", chancery_base::printable(line).into())));
     if let Some((hosts, entries)) = counts {
         fields.extend([
             ("Hosts", hosts.to_string()),
@@ -141,8 +143,8 @@ fn facts(status: &StatusResponse, now_unix_s: i64) -> Vec<(&'static str, String)
     };
     let places = members().map(|member| match &*member.key_backend {
         "pkcs11" => "in an HSM",
-        "disk" => "on disk",
-        "memory" => "in memory",
+        "disk" => "on disk (a copy of a server's disk has them)",
+        "memory" => "in memory (lost when all servers stop)",
         other => other,
     });
     let expiry = (status.authorities.iter())

@@ -4,6 +4,7 @@
 //! written as a comment, with a remark.
 
 mod config_maps;
+mod datastore;
 mod federation;
 mod node_attestors;
 mod plugins;
@@ -20,7 +21,8 @@ use chancery_config::spire::{Program, Remark, Section, Severity, Source, Work, l
 use toml::Value;
 
 use crate::schema::KEYS;
-use crate::{Config, Problem};
+use crate::{Config, Defaults, Problem};
+pub use datastore::Datastore;
 pub use single_node::{SingleNode, single_node};
 pub use validate::{Invalid, validate};
 
@@ -49,7 +51,10 @@ pub fn translate(text: &str, origin: &str) -> Result<Translation, HclError> {
 /// # Errors
 /// As [`translate`].
 pub fn translate_source(source: &Source<'_>) -> Result<Translation, HclError> {
-    let mut work = carry(source)?;
+    let (mut work, _) = carry(source)?;
+    let why = "set to \"spire\", so that the missing keys mean what they mean to SPIRE; \"safe\" is \
+               better (docs/reference/configuration.md#defaults)";
+    work.add(Severity::Info, None, "defaults", why);
     add_cluster_placeholders(&mut work);
     let (toml, remarks) = work.finish(&[
         format!(
@@ -67,18 +72,20 @@ pub fn translate_source(source: &Source<'_>) -> Result<Translation, HclError> {
     })
 }
 
-/// Converts the keys that SPIRE has.
-fn carry(source: &Source<'_>) -> Result<Work, HclError> {
+/// Converts the keys that SPIRE has, and finds its datastore.
+fn carry(source: &Source<'_>) -> Result<(Work, Option<Datastore>), HclError> {
     let items = source.parse(Program::Server)?;
     let mut work = Work::new(Program::Server, &KEYS, source);
+    // Keys that the file lacks keep their meaning.
+    let defaults = Defaults::Spire.as_str();
+    work.set_at((None, "defaults".to_owned()), "defaults", defaults.into());
     let mut file = Section::file(&items);
     match work.section(&mut file, "server") {
         Some(section) => server::carry(&mut work, section),
         None => work.remark(None, "server", "the file has no section of this name"),
     }
-    if let Some(section) = work.section(&mut file, "plugins") {
-        plugins::carry(&mut work, section);
-    }
+    let plugins = work.section(&mut file, "plugins");
+    let datastore = plugins.and_then(|section| plugins::carry(&mut work, section));
     if let Some(section) = work.section(&mut file, "telemetry") {
         listeners::telemetry(&mut work, section);
     }
@@ -86,7 +93,7 @@ fn carry(source: &Source<'_>) -> Result<Work, HclError> {
         listeners::health_checks(&mut work, section);
     }
     work.refuse_unknown(&file);
-    Ok(work)
+    Ok((work, datastore))
 }
 
 /// The address that agents connect to, as far as the translation knows it.

@@ -6,6 +6,7 @@ use chancery_config::spire::plugins::{self, Plugin};
 use chancery_config::spire::{Found, Section, Severity, Work};
 use toml::Value;
 
+use super::Datastore;
 use super::config_maps::ConfigMaps;
 
 /// Types of plugins, with the remark for one that cannot be converted.
@@ -23,11 +24,16 @@ const TYPES: &[(&str, &str)] = &[
 #[rustfmt::skip]
 const EXTERNAL: &[&str] = &["BundlePublisher", "CredentialComposer", "KeyManager", "NodeAttestor", "Notifier", "UpstreamAuthority"];
 
-pub(super) fn carry(work: &mut Work, section: Section<'_>) {
+pub(super) fn carry(work: &mut Work, section: Section<'_>) -> Option<Datastore> {
     let mut config_maps = ConfigMaps::default();
-    plugins::carry(work, section, EXTERNAL, |work, plugin| {
+    let mut datastore = None;
+    plugins::carry(work, section, EXTERNAL, |work, mut plugin| {
+        if let ("DataStore", Some(data)) = (plugin.kind, &mut plugin.data) {
+            datastore = Datastore::of(data);
+        }
         one(work, plugin, &mut config_maps)
     });
+    datastore
 }
 
 fn one(work: &mut Work, plugin: Plugin<'_>, config_maps: &mut ConfigMaps) {

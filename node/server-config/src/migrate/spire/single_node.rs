@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use chancery_config::spire::{Remark, Severity, Source};
 
-use super::{api_address, carry};
+use super::{Datastore, api_address, carry};
 use crate::{Config, ConfigErrors, Problem};
 
 /// What `spire-server run` starts.
@@ -14,6 +14,8 @@ pub struct SingleNode {
     pub config: Config,
     /// Where the node behaves differently than the file says.
     pub warnings: Vec<Problem>,
+    /// Where SPIRE has its data.
+    pub datastore: Option<Datastore>,
 }
 
 /// Translates a `server.conf`, and adds what a cluster of one node needs.
@@ -25,7 +27,7 @@ pub fn single_node(source: &Source<'_>) -> Result<SingleNode, ConfigErrors> {
         origin: source.origin.to_owned(),
         problems,
     };
-    let mut work =
+    let (mut work, datastore) =
         carry(source).map_err(|error| errors(vec![Problem::new("", error.to_string())]))?;
     let api = api_address(&work);
     let peer = peer_address(api).to_string();
@@ -52,6 +54,7 @@ pub fn single_node(source: &Source<'_>) -> Result<SingleNode, ConfigErrors> {
     let warning = |remark: &Remark| Problem::new(&remark.path, &remark.text);
     Ok(SingleNode {
         config,
+        datastore,
         warnings: of(Severity::Warning).map(warning).collect(),
     })
 }
@@ -92,6 +95,51 @@ mod tests {
             .unwrap()
             .config;
         assert_eq!(config.peer.address.to_string(), "127.0.0.2:26085");
+    }
+
+    #[test]
+    fn single_node_has_the_defaults_of_spire() {
+        let plugins = r#"plugins { NodeAttestor "http_challenge" { plugin_data {} }
+            KeyManager "disk" { plugin_data { keys_path = "/keys.json" } } }"#;
+        let config = node("", plugins).unwrap().config;
+        assert_eq!(config.missing_choices(), []);
+        assert_eq!(config.issuance.ca_ttl.as_secs(), 86_400);
+        assert_eq!(config.agents.return_within, 0);
+        assert!(config.api.admin_socket.starts_with("/tmp/spire-server"));
+        assert!(config.node_attestors.built_in.allows_any_port());
+    }
+
+    #[test]
+    fn single_node_finds_the_datastore() {
+        let file = |path: &str| Some(Datastore::File(path.into()));
+        for (kind, connection, expected) in [
+            ("sqlite3", "./data/db", file("./data/db")),
+            ("sqlite3", "file:/data/db?cache=shared", file("/data/db")),
+            ("sqlite3", "file:db?mode=memory&cache=shared", None),
+            ("postgres", "dbname=spire", Some(Datastore::Elsewhere)),
+        ] {
+            let plugins = format!(
+                r#"plugins {{ DataStore "sql" {{ plugin_data {{ database_type = "{kind}" connection_string = "{connection}" }} }} }}"#
+            );
+            assert_eq!(node("", &plugins).unwrap().datastore, expected);
+        }
+    }
+
+    #[test]
+    fn single_node_accepts_groups_in_each_form_of_spire() {
+        let tls = |list: &str| {
+            let server = format!("tls_config {{ curve_preferences = [{list}] }}");
+            node(&server, "").map(|node| node.config.tls)
+        };
+        let named = tls(r#""X25519MLKEM768", "SecP256r1MLKEM768", "X25519", "P-256", "P-384""#);
+        assert!(named.is_ok());
+        assert_eq!(
+            tls(r#""4588", " 4587", "", 29, "23", " curveP384 ""#),
+            named
+        );
+        assert_eq!(tls(r#"" ", """#), tls(""));
+        assert_eq!(tls("29, 25, 4589").unwrap().warnings.len(), 2);
+        assert!(tls("29, 7").unwrap_err().contains("not a known group"));
     }
 
     #[test]

@@ -47,7 +47,12 @@ fn translate_small_file_returns_a_valid_configuration() {
     let paths: Vec<_> = small.remarks.iter().map(|r| r.path.as_str()).collect();
     assert_eq!(
         paths,
-        ["server.data_dir", "plugins.DataStore.sql", "cluster.peers"]
+        [
+            "server.data_dir",
+            "plugins.DataStore.sql",
+            "defaults",
+            "cluster.peers"
+        ]
     );
     assert!(
         small
