@@ -114,7 +114,6 @@ pub(crate) fn start(
             io::Error::new(error.kind(), message)
         })?,
     };
-    file.survive_hanging_disk();
     let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let has_colours = has_colours && path.is_none() && io::stderr().is_terminal();
     let (subscriber, levels) = subscriber(format, has_colours, file.clone(), level);

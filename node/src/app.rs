@@ -236,6 +236,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     crate::backup::migrate_older_state(&config, Arc::clone(&lock), &record)?;
     let keys = KeyBackend::open(&config, &plugins).await?;
     let mut node = Node::new(record, plan, &host)?;
+    node.peer_tls = node.peer_tls.storing_addresses_in(&config.data_dir);
     let join = node.join_cluster(&config, &host, peer_port, &admin_port, &mut signals);
     let Some(peer_port) = join.await? else {
         return Ok(());

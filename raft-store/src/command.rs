@@ -633,6 +633,7 @@ impl Command {
             Self::ApplySet(command) => command.changes.iter().any(|change| {
                 matches!(&change.object, Some(SetObject::Department(d)) if d.policy().needs_upgrade())
             }),
+            Self::CreateSwarm(command) => command.swarm.iter().any(|s| !s.secret.is_empty()),
             Self::EnrolDepartment(command) => command.replaces,
             Self::EndSignIns(command) => command.may_be_stolen,
             Self::SetLocks(command) => command.lock.iter().any(|lock| lock.credentials_until != 0),

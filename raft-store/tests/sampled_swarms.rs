@@ -31,6 +31,7 @@ pub(crate) fn swarm() -> Swarm {
         scopes: vec!["read".into(), "write".into()],
         require_bound_proofs: false,
         users: None,
+        secret: Vec::new(),
     }
 }
 

@@ -39,7 +39,7 @@ pub(crate) use built_in::check_built_in;
 pub(crate) use source::{check_bundle, new_trust_bundle, note_configured_bundle};
 pub(crate) use unknown_servers::{Action as UnknownServersAction, UnknownServers};
 
-use crate::config::Config;
+use crate::config::{BuiltIn, Config};
 use crate::plugins::AgentPlugins;
 
 /// Range of the pause between attempts.
@@ -133,6 +133,8 @@ pub(crate) struct AttestContext<'a> {
     pub(crate) token: Option<&'a str>,
     /// The agent's last SVID, with which it can fetch roots that it has missed.
     pub(crate) last: Option<&'a Svid>,
+    /// Whether servers have said that the agent may attest repeatedly.
+    pub(crate) is_reattestable: bool,
     pub(crate) store: &'a Store,
     pub(crate) used: &'a Used,
     pub(crate) plugins: &'a AgentPlugins,
@@ -213,6 +215,7 @@ async fn load_or_attest_as(
     };
     let context = AttestContext {
         last: Some(&state.svid),
+        is_reattestable: state.reattestable,
         ..context
     };
     let is_valid = standing == Standing::Valid;
@@ -262,13 +265,13 @@ pub(crate) async fn attest_instead(
     }
 }
 
-/// Records that the join token is used. Call it when the state of its attestation is on the disk:
+/// Records that the join token is used, and deletes the saved key. Call it when the state of its attestation is on the disk:
 /// until then, the next start must repeat the attestation.
 pub(crate) fn finish(context: AttestContext<'_>) {
     if let Some(token) = context.token {
         context.used.note_token(token);
-        context.store.forget_token_key();
     }
+    context.store.forget_token_key();
 }
 
 /// Attests an agent that has no usable SVID.
@@ -485,7 +488,7 @@ fn is_refused(error: &protocol::AttestError) -> bool {
     )
 }
 
-/// Attests once, with a new key unless a join token is tried again. Trusts the servers with certificates of `roots` (DER); without
+/// Attests once, with a new key unless a credential that works only once is tried again. Trusts the servers with certificates of `roots` (DER); without
 /// `roots`, of the configured trust bundle.
 ///
 /// # Errors
@@ -540,22 +543,35 @@ async fn attest_as_configured(
         (None, Some(plugin)) => Proof::Attestor(plugin),
         (None, None) => Proof::Attestor(configured::attestor(config).await?),
     };
-    let key = match context.token {
-        Some(token) => key_for_token(context, token).await?,
+    let single_use = context.token.map(|token| Zeroizing::new(token.to_owned()));
+    let single_use = single_use.or_else(|| first_use_name(context).map(Zeroizing::new));
+    let key = match &single_use {
+        Some(credential) => key_for(context, credential).await?,
         None => plugins.generate_key().await.map_err(AttestError::Key)?,
     };
     let attested = protocol::attest(servers, &proof, key.clone(), &config.trust_domain).await;
     match (context.token, &attested) {
         (Some(token), Err(error)) if is_refused(error) => used.note_token(token),
-        (Some(_), Err(_)) if config.keys == Keys::Memory => *used.failed_key() = Some(key),
+        (_, Err(_)) if single_use.is_some() && config.keys == Keys::Memory => {
+            *used.failed_key() = Some(key)
+        }
         _ => {}
     }
     Ok(attested?)
 }
 
-/// The key of an earlier attempt with this token, or a new one. It is saved before a server sees it,
-/// because a used token works only with the key that used it.
-async fn key_for_token(context: AttestContext<'_>, token: &str) -> Result<KeyAndCsr, AttestError> {
+/// What the key of an attestation is saved under, if servers accept this host's evidence only once. Machines
+/// from one disk image have different names, so they share no key.
+fn first_use_name(context: AttestContext<'_>) -> Option<String> {
+    let attestor = context.config.built_in_attestor.as_ref()?;
+    let is_accepted_once =
+        !context.is_reattestable && !matches!(attestor, BuiltIn::TpmDevId(_) | BuiltIn::SshPop(_));
+    is_accepted_once.then(|| format!("{} {}", attestor.name(), machine_id().unwrap_or_default()))
+}
+
+/// The key of an earlier attempt with this join token or [`first_use_name`], or a new one. It is saved before a
+/// server sees it, because a used credential works only with the key that used it.
+async fn key_for(context: AttestContext<'_>, token: &str) -> Result<KeyAndCsr, AttestError> {
     let AttestContext { store, plugins, .. } = context;
     if let Some(key) = context.used.failed_key().take() {
         return Ok(key);

@@ -60,6 +60,8 @@ pub(super) fn workload_attestor(file: &mut ConfigFile) -> Option<K8sSettings> {
             "Omits `container-name` and `container-image`, and does not wait for the container's status. For `postStart` hooks that wait for an SVID."),
         has_namespace_labels: file.or("workload_attestor.k8s.enable_namespace_labels", boolean(), "false",
             "Adds the selectors `ns-label`. The agent needs the permission to get namespaces."),
+        attests_ephemeral_containers: file.or("workload_attestor.k8s.attest_ephemeral_containers", boolean(), "false",
+            "Gives ephemeral containers the selectors of their pod. Everybody who may run `kubectl debug` then gets the pod's identity."),
         source: source?,
     };
     file.has_section("workload_attestor.k8s").then_some(settings)

@@ -132,6 +132,8 @@ pub(super) struct Agent {
     pub(super) server_clock: Arc<ServerClock>,
     pub(super) last_sync: LastSync,
     pub(super) locks: Locks,
+    /// DER of the cluster's CAs, if it has an upstream CA and its servers have sent them.
+    pub(super) cluster_cas: Mutex<Vec<Vec<u8>>>,
     pub(super) revocations: Revocations,
     /// A restore has lost the record of its SVID.
     must_renew: AtomicBool,
@@ -175,6 +177,7 @@ impl Agent {
             config: &config,
             token: token.as_ref().map(|token| token.as_str()),
             last: None,
+            is_reattestable: false,
             store: &store,
             used: &used,
             plugins: &plugins,
@@ -204,6 +207,7 @@ impl Agent {
             is_locked: AtomicBool::new(false),
             server_clock: Arc::new(ServerClock::new(environment::now())),
             last_sync: LastSync::default(),
+            cluster_cas: Mutex::default(),
             locks: Locks::open(&config.data_dir),
             revocations: Revocations::open(&config.data_dir),
             must_renew: AtomicBool::new(false),
@@ -311,6 +315,7 @@ impl Agent {
             config: &self.config,
             token,
             last: None,
+            is_reattestable: self.is_reattestable(),
             store: &self.store,
             used: &self.used,
             plugins: &self.plugins,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{SubscribeRequest, Update};
 use chancery_base::backoff::Backoff;
-use chancery_base::environment;
 use chancery_base::release::Release;
+use chancery_base::{environment, lock};
 use chancery_client::bundle_change::ReceivedBundles;
 use chancery_client::locks::is_host_locked;
 use chancery_client::servers::cluster::is_server_too_old;
@@ -88,6 +88,7 @@ impl RegistryFollower {
             {
                 tracing::info!("the server does not push changes; polling it");
                 self.agent.locks.update(true, Default::default());
+                lock(&self.agent.cluster_cas).clear();
                 ended = self.poll_until(began + POLL_PERIOD).await;
             } else if matches!(&ended, Err(ClusterError::Call(_, status)) if is_host_locked(status))
             {
@@ -243,6 +244,7 @@ impl RegistryFollower {
     ) -> Result<(), ClusterError> {
         let (more, feed_index, anew) = (part.more, part.feed_index, part.anew);
         let refused_ids = part.refused_ids.take().unwrap_or_default();
+        let cluster_cas = part.cluster_cas.take().or(anew.then(Default::default));
         if let Some(duties) = part.duties.take() {
             self.agent.take_on(duties);
         }
@@ -261,6 +263,9 @@ impl RegistryFollower {
         }
         if !more {
             self.agent.locks.update(anew, refused_ids);
+            if let Some(cas) = cluster_cas {
+                *lock(&self.agent.cluster_cas) = cas.certificates;
+            }
             let registry = builder.finish(feed_index, &self.agent.config().trust_domain);
             let registry = registry.map_err(ClusterError::Response)?;
             let own = registry.bundle.trust_domain.as_str();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use chancery_base::environment;
+use chancery_base::{environment, lock};
 use chancery_client::credentials::Svid;
 use rustls::sign::CertifiedKey;
 
@@ -22,6 +22,11 @@ impl AgentStatus {
     /// The same for TLS.
     pub(crate) fn certified_key(&self) -> Result<Arc<CertifiedKey>, rustls::Error> {
         self.0.certified_key()
+    }
+
+    /// DER of the cluster's CAs, if it has an upstream CA and its servers have sent them.
+    pub(crate) fn cluster_cas(&self) -> Vec<Vec<u8>> {
+        lock(&self.0.cluster_cas).clone()
     }
 
     /// Unix second until which the registry is known to be current; 0 before the first sync.

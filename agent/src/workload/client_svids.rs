@@ -2,7 +2,9 @@
 
 use anyhow::ensure;
 use chancery_identity::id::SpiffeId;
-use chancery_identity::x509_svid::{Facts, IssuerFacts, Purpose, read_svid, verify_chain};
+use chancery_identity::x509_svid::{
+    Facts, IssuerFacts, Purpose, read_svid, signed_here, verify_chain,
+};
 use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
 
@@ -13,9 +15,10 @@ use crate::workload::Workloads;
 /// Servers begin the validity of an SVID this long before they sign it.
 const BACKDATE_SECONDS: i64 = 10;
 
-/// The ID of a client whose SVID is valid at `now`, neither locked nor rekeyed, and not signed by a downstream CA.
+/// The ID of a client whose SVID is valid at `now`, neither locked nor rekeyed, and not signed by another cluster
+/// of the trust domain.
 ///
-/// Such a CA can sign any ID. As a broker it would get SVIDs from this cluster's CA, which have rights in its API.
+/// The CA of such a cluster can sign any ID. As a broker it would get SVIDs from this cluster's CA, which have rights in its API.
 pub(crate) fn verify_client(
     workloads: &Workloads,
     agent: &AgentStatus,
@@ -27,11 +30,17 @@ pub(crate) fn verify_client(
     let issued_at = not_before.saturating_add(BACKDATE_SECONDS);
     workloads.locks.current().check(id.as_str(), issued_at)?;
     let bundle = &index.snapshot.bundle;
-    let roots = bundle.roots();
-    // The agent has no list of its cluster's CAs, but a downstream cluster adds one to the chain.
-    let is_downstream = id.is_member_of(&bundle.trust_domain)
-        && depth(chain, &roots) > depth(&agent.svid().chain, &roots);
-    ensure!(!is_downstream, "a downstream CA signed the SVID of {id}");
+    if id.is_member_of(&bundle.trust_domain) {
+        let is_own = match agent.cluster_cas().as_slice() {
+            // The cluster has no upstream CA, or the agent polls. A downstream cluster adds a CA to the chain.
+            [] => {
+                let roots = bundle.roots();
+                depth(chain, &roots) <= depth(&agent.svid().chain, &roots)
+            }
+            cas => signed_here(chain, &bundle.trust_domain, cas, now),
+        };
+        ensure!(is_own, "the CA of another cluster signed the SVID of {id}");
+    }
     Ok(id)
 }
 

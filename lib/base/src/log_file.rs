@@ -3,10 +3,9 @@
 //! To rotate a file, rename it and call [`LogFile::reopen`]. No line is split or lost: during a
 //! reopen, each goes to either the old or the new file.
 //!
-//! The thread that logs a line writes it. If a pipe, socket or terminal does not take the line within
-//! 100 ms, that line and later ones wait in memory, and a thread of their own writes them.
-//! So a reader that hangs does not stop the process. [`LogFile::survive_hanging_disk`] extends that
-//! to regular files.
+//! A thread that logs a line waits until it is written, but for 100 ms at most. Then that line and later ones
+//! wait in memory for the log's own thread. So a reader or a disk that hangs does not stop the process.
+//! A write to a regular file has no time limit, so only the log's own thread writes to one.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -24,7 +23,9 @@ use crate::environment::Stopwatch;
 
 /// Mode of a new file, as in SPIRE.
 const MODE: u32 = 0o640;
-/// How long a thread waits for a reader.
+/// How long the log's own thread stays without work.
+const IDLE_LIMIT: Duration = Duration::from_secs(60);
+/// How long a thread waits for a reader or a disk.
 const WRITE_LIMIT: Duration = Duration::from_millis(100);
 /// A pipe that is ready takes this many bytes without blocking (`PIPE_BUF`).
 const PIECE_BYTES: usize = 4_096;
@@ -44,20 +45,23 @@ struct Shared {
     /// `None` is standard error.
     path: Option<PathBuf>,
     state: Mutex<State>,
+    backlog_begun: Condvar,
     backlog_written: Condvar,
 }
 
 #[derive(Debug)]
 struct State {
     output: Arc<Output>,
-    /// `Some` while the thread for the backlog runs.
+    /// `None` while no line waits.
     backlog: Option<Backlog>,
+    /// Bytes that have left the backlog so far.
+    backlog_done: usize,
+    /// Whether the log's own thread runs.
+    has_thread: bool,
     /// Why the last write failed.
     error: Option<io::Error>,
     /// Lines lost since [`LogFile::take_lost`] returned a number.
     lost: usize,
-    /// Only the thread for the backlog writes to a regular file.
-    distrusts_disk: bool,
     /// The last whole lines, for a debug bundle.
     recent: VecDeque<u8>,
 }
@@ -93,19 +97,15 @@ impl LogFile {
             state: Mutex::new(State {
                 output: Output::new(file),
                 backlog: None,
+                backlog_done: 0,
+                has_thread: false,
                 error: None,
                 lost: 0,
-                distrusts_disk: false,
                 recent: VecDeque::new(),
             }),
+            backlog_begun: Condvar::new(),
             backlog_written: Condvar::new(),
         }))
-    }
-
-    /// From now on, a thread waits for a regular file no longer than for a pipe. That costs a new
-    /// thread for most lines.
-    pub fn survive_hanging_disk(&self) {
-        self.state().distrusts_disk = true;
     }
 
     /// Opens the path again. A renamed file is not written to any more. Standard error stays.
@@ -116,7 +116,10 @@ impl LogFile {
         if let Some(path) = self.path() {
             // Otherwise a named pipe without a reader would block here.
             let file = append_to(path, OFlags::NONBLOCK)?;
-            self.state().output = Output::new(file);
+            let output = Output::new(file);
+            // Closing a file can hang too, so the lock is released first.
+            let old = std::mem::replace(&mut self.state().output, output);
+            drop(old);
         }
         Ok(())
     }
@@ -130,38 +133,40 @@ impl LogFile {
     pub fn write_lines(&self, lines: &[u8]) {
         let mut state = self.state();
         state.remember(lines);
-        if let Some(backlog) = &mut state.backlog {
-            match backlog.bytes.len() + lines.len() <= BACKLOG_BYTES_MAX {
-                true => backlog.bytes.extend(lines),
-                false => state.lose(lines),
-            }
-            return;
-        }
-        let is_delegated = state.distrusts_disk && state.output.is_regular;
+        let is_regular = state.output.is_regular;
         let mut rest = lines;
-        if !is_delegated {
+        if !is_regular && state.backlog.is_none() {
             let written = state.output.write_within(lines, WRITE_LIMIT);
             rest = &lines[state.note(lines, written)..];
         }
         if rest.is_empty() {
             return;
         }
-        let this = self.clone();
-        let thread = std::thread::Builder::new().name("log".into());
-        match thread.spawn(move || this.write_backlog()) {
-            Ok(_) => {
-                let (bytes, age) = (rest.to_vec().into(), Stopwatch::start());
-                state.backlog = Some(Backlog { bytes, age });
-                if is_delegated {
-                    let waits = |state: &mut State| state.backlog.is_some();
-                    drop(
-                        self.0
-                            .backlog_written
-                            .wait_timeout_while(state, WRITE_LIMIT, waits),
-                    );
-                }
+        if let Err(error) = self.start_thread(&mut state) {
+            state.note(rest, Err(error));
+            return;
+        }
+        let backlog = state.backlog.get_or_insert_with(|| {
+            self.0.backlog_begun.notify_one();
+            Backlog {
+                bytes: VecDeque::new(),
+                age: Stopwatch::start(),
             }
-            Err(error) => drop(state.note(rest, Err(error))),
+        });
+        let waiting = backlog.bytes.len() + rest.len();
+        if waiting > BACKLOG_BYTES_MAX {
+            return state.lose(rest);
+        }
+        backlog.bytes.extend(rest);
+        let limit = WRITE_LIMIT.saturating_sub(backlog.age.elapsed());
+        if is_regular {
+            let before = state.backlog_done;
+            let waits = |state: &mut State| state.backlog_done.wrapping_sub(before) < waiting;
+            drop(
+                self.0
+                    .backlog_written
+                    .wait_timeout_while(state, limit, waits),
+            );
         }
     }
 
@@ -207,26 +212,48 @@ impl LogFile {
         drop(written.wait_timeout_while(self.state(), 3 * WRITE_LIMIT, waits));
     }
 
-    fn write_backlog(&self) {
-        let mut state = self.state();
-        while let Some(backlog) = state.backlog.as_ref().filter(|b| !b.bytes.is_empty()) {
-            let size = if state.output.is_regular {
-                usize::MAX
-            } else {
-                PIECE_BYTES
-            };
-            let piece: Vec<u8> = backlog.bytes.iter().take(size).copied().collect();
-            let output = Arc::clone(&state.output);
-            drop(state);
-            let written = output.write_within(&piece, WRITE_LIMIT);
-            state = self.state();
-            let done = state.note(&piece, written);
-            if let Some(backlog) = &mut state.backlog {
-                backlog.bytes.drain(..done);
-            }
+    fn start_thread(&self, state: &mut State) -> io::Result<()> {
+        if !state.has_thread {
+            let this = self.clone();
+            let thread = std::thread::Builder::new().name("log".into());
+            thread.spawn(move || while this.write_backlog() {})?;
+            state.has_thread = true;
         }
-        state.backlog = None;
+        Ok(())
+    }
+
+    /// Waits for a backlog, and writes a piece of it. Returns whether the thread continues.
+    fn write_backlog(&self) -> bool {
+        let is_idle = |state: &mut State| state.backlog.is_none();
+        let begun = &self.0.backlog_begun;
+        let waited = begun.wait_timeout_while(self.state(), IDLE_LIMIT, is_idle);
+        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let Some(backlog) = &state.backlog else {
+            state.has_thread = false;
+            return false;
+        };
+        let is_regular = state.output.is_regular;
+        let size = if is_regular { usize::MAX } else { PIECE_BYTES };
+        let piece: Vec<u8> = backlog.bytes.iter().take(size).copied().collect();
+        let output = Arc::clone(&state.output);
+        let began = Stopwatch::start();
+        drop(state);
+        let written = output.write_within(&piece, WRITE_LIMIT);
+        drop(output);
+        let mut state = self.state();
+        let done = state.note(&piece, written);
+        state.backlog_done = state.backlog_done.wrapping_add(done);
+        state.backlog.take_if(|backlog| {
+            backlog.bytes.drain(..done);
+            // What is left has arrived during this write.
+            if is_regular {
+                backlog.age = began;
+            }
+            backlog.bytes.is_empty()
+        });
+        drop(state);
         self.0.backlog_written.notify_all();
+        true
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -415,6 +442,28 @@ mod tests {
             log.finish();
         }
         assert_eq!((log.take_lost(), log.take_lost()), (Some(lost), None));
+    }
+
+    #[test]
+    fn write_lines_to_hanging_regular_file_returns_and_loses_nothing() {
+        let (reader, writer) = io::pipe().unwrap();
+        let log = LogFile::standard_error().unwrap();
+        // Like a disk that hangs, a full pipe blocks a write without a time limit.
+        log.state().output = Arc::new(Output {
+            file: OwnedFd::from(writer).into(),
+            is_regular: true,
+        });
+        for number in 0..2_000 {
+            log.write_lines(format!("{number:0999}\n").as_bytes());
+        }
+        while log.problem().is_none() {
+            log.finish();
+        }
+        assert!(log.problem().unwrap().contains("the disk is too slow"));
+        let mut lines = io::BufReader::new(reader).lines();
+        for number in 0..2_000 {
+            assert_eq!(lines.next().unwrap().unwrap(), format!("{number:0999}"));
+        }
     }
 
     #[test]

@@ -3,7 +3,8 @@
 //! Servers retain their last server SVID below each root. The agent lists its roots in the TLS handshake,
 //! and a server presents the SVID below one of them. That SVID, and its CAs, may have expired since. The
 //! agent accepts them only if they were still valid when it received its own last SVID. So a stolen key
-//! of an expired certificate is useless against agents that have renewed since the expiry.
+//! of an expired certificate is useless against agents that have renewed since the expiry. It is also
+//! useless once the return window that the servers last reported has passed.
 //!
 //! The connection carries one request for the public bundle, and no credential.
 
@@ -25,11 +26,10 @@ use crate::tls::{Trust, client_config, verify_server};
 const LISTED_MAX: usize = 128;
 /// Length of an ALPN protocol name at most (RFC 7301 §3.1).
 const PROTOCOL_BYTES_MAX: usize = 255;
-/// Seconds since the expiry of an accepted SVID at most: the longest return window that servers allow.
-const EXPIRED_FOR_MAX: i64 = 365 * 86_400;
 /// An SVID that begins more seconds in the future was signed at a wrong date.
 const AHEAD_MAX: i64 = 3_600;
-/// Seconds for which an agent with such an SVID may have been offline: the return window of `chancery init`.
+/// Seconds for which an agent may have been offline if it has such an SVID, or if no server has reported its
+/// return window.
 const ASSUMED_OFFLINE: i64 = 30 * 86_400;
 
 /// Returns the servers' roots (DER) if they differ from the `known` ones. `last` is the agent's last SVID.
@@ -38,17 +38,39 @@ const ASSUMED_OFFLINE: i64 = 30 * 86_400;
 /// previous time. The call's error does not always show that, because another node may be down.
 pub async fn fetch(servers: &Servers, known: Trust, last: &Svid) -> Option<Vec<Vec<u8>>> {
     // A server wrote this time, so a wrong clock of the host has not changed it.
-    let (last_renewal, _) = read_validity(last.chain.first()?).ok()?;
-    fetch_since(servers, known, last_renewal).await
+    let (last_renewal, expiry) = read_validity(last.chain.first()?).ok()?;
+    let window = servers.cluster().and_then(|cluster| cluster.return_within);
+    let expired_for_max = expired_for_max(window, expiry.saturating_sub(last_renewal));
+    fetch_within(servers, known, last_renewal, expired_for_max).await
 }
 
 /// As [`fetch`], for a host that has no SVID because its first attestation was interrupted. `since` is the
 /// Unix second at which that began.
 pub async fn fetch_since(servers: &Servers, known: Trust, since: i64) -> Option<Vec<Vec<u8>>> {
+    fetch_within(servers, known, since, ASSUMED_OFFLINE).await
+}
+
+/// Seconds for which servers present an expired SVID. An agent's `window` begins when its own SVID, which has
+/// this `lifetime`, expires.
+fn expired_for_max(window: Option<u32>, lifetime: i64) -> i64 {
+    match window {
+        Some(0) => 0,
+        window => window
+            .map_or(ASSUMED_OFFLINE, i64::from)
+            .saturating_add(lifetime),
+    }
+}
+
+async fn fetch_within(
+    servers: &Servers,
+    known: Trust,
+    since: i64,
+    expired_for_max: i64,
+) -> Option<Vec<Vec<u8>>> {
     if !servers.take_unknown_root_seen() {
         return None;
     }
-    let roots = request(servers, &known, since)
+    let roots = request(servers, &known, since, expired_for_max)
         .await
         .inspect_err(|error| tracing::warn!(%error, "cannot fetch the current roots"))
         .ok()
@@ -66,11 +88,13 @@ async fn request(
     servers: &Servers,
     known: &Trust,
     last_renewal: i64,
+    expired_for_max: i64,
 ) -> Result<Vec<Vec<u8>>, Box<dyn std::error::Error + Send + Sync>> {
     let mut config = client_config(Some(known.clone()), None)?;
     let verifier = ValidSince {
         trust: known.clone(),
         last_renewal,
+        expired_for_max,
         algorithms: config.crypto_provider().signature_verification_algorithms,
     };
     config
@@ -103,6 +127,8 @@ struct ValidSince {
     trust: Trust,
     /// Unix seconds.
     last_renewal: i64,
+    /// Seconds.
+    expired_for_max: i64,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -118,8 +144,9 @@ impl ServerCertVerifier for ValidSince {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         let earliest = match self.last_renewal > now.saturating_add(AHEAD_MAX) {
             true => now - ASSUMED_OFFLINE,
-            false => self.last_renewal.max(now - EXPIRED_FOR_MAX),
+            false => self.last_renewal,
         };
+        let earliest = earliest.max(now.saturating_sub(self.expired_for_max));
         let first_valid = std::iter::once(leaf)
             .chain(intermediates)
             .filter_map(|der| read_validity(der).ok())
@@ -156,6 +183,12 @@ mod tests {
     }
 
     #[test]
+    fn expired_for_max_is_zero_if_returns_are_off() {
+        let limits = [Some(0), Some(600), None].map(|window| expired_for_max(window, 60));
+        assert_eq!(limits, [0, 660, ASSUMED_OFFLINE + 60]);
+    }
+
+    #[test]
     fn verify_server_cert_accepts_only_a_server_that_was_valid_since_the_last_renewal() {
         let known = root();
         let unknown = root();
@@ -165,7 +198,7 @@ mod tests {
             ("expired before it", &known, SERVER, 5..7, 8, 9, false),
             ("not valid yet", &known, SERVER, 5..7, 2, 4, true),
             ("renewed at a wrong date", &known, SERVER, 5..7, 15, 9, true),
-            ("expired for a year", &known, SERVER, 5..7, 6, 380, false),
+            ("window has passed", &known, SERVER, 5..7, 6, 44, false),
             ("root expired first", &known, SERVER, 5..30, 21, 22, false),
             ("unknown root", &unknown, SERVER, 5..7, 6, 40, false),
             (
@@ -191,6 +224,7 @@ mod tests {
                     roots: vec![known.der().to_vec()],
                 },
                 last_renewal: day(renewed),
+                expired_for_max: expired_for_max(Some(35 * 86_400), 3_600),
                 algorithms: chancery_tls::default_provider().signature_verification_algorithms,
             };
             let now = UnixTime::since_unix_epoch(Duration::from_secs(day(now).unsigned_abs()));

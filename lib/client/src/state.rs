@@ -28,7 +28,7 @@ use crate::servers::cluster::KnownCluster;
 pub const NAME: &str = "agent.json";
 /// Name of the state after [`Store::set_aside`].
 const REFUSED_NAME: &str = "agent.refused.json";
-/// Contains the SHA-256 of a join token, followed by a key as PKCS#8 DER.
+/// Contains the SHA-256 of a join token or of another credential's name, followed by a key as PKCS#8 DER.
 const TOKEN_KEY_NAME: &str = "agent.token-key";
 /// A file of its own, because older agents refuse a state with unknown fields.
 const CLUSTER_NAME: &str = "agent.cluster.json";

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize};
 
 /// Most identities in one call.
@@ -28,6 +29,9 @@ pub const RENEW_METHOD: &str = "/chancery.swarm.v1.Minter/Renew";
 
 /// Longest `sub` claim of a user.
 pub const USER_BYTES_MAX: usize = 256;
+
+/// Bytes of an agent's segment that are random. The others stand for its minter.
+const RANDOM_BYTES: usize = 12;
 
 /// Start of the path segment of a user.
 const USER_MARK: &str = "user-";
@@ -106,13 +110,43 @@ pub fn segment(random: [u8; 16]) -> String {
         .collect()
 }
 
-/// The path segment of the user with this `sub` claim in the swarm with this prefix.
+/// The path segment of a new agent of this minter. Only those who have the swarm's `secret` can tell the minter
+/// from it. A swarm without a secret does not record minters.
 #[must_use]
-pub fn user_segment(prefix: &str, sub: &str) -> String {
-    let hash = digest(&SHA256, format!("{prefix} {sub}").as_bytes());
+pub fn segment_of_minter(secret: &[u8], minter: &str, mut random: [u8; 16]) -> String {
+    if !secret.is_empty() {
+        let (own, mark) = random.split_at_mut(RANDOM_BYTES);
+        let hash = keyed_hash(secret, &[b"minter ", &*own, minter.as_bytes()].concat());
+        mark.copy_from_slice(&hash.as_ref()[..mark.len()]);
+    }
+    segment(random)
+}
+
+/// Whether [`segment_of_minter`] can have returned `text` for this minter.
+#[must_use]
+pub fn is_of_minter(secret: &[u8], minter: &str, text: &str) -> bool {
+    let bits = text.bytes().rev().try_fold(0, |bits: u128, c| {
+        let digit = ALPHABET.iter().position(|known| *known == c)?;
+        Some(bits << 5 | digit as u128)
+    });
+    bits.is_some_and(|bits| segment_of_minter(secret, minter, bits.to_be_bytes()) == text)
+}
+
+/// The path segment of the user with this `sub` claim in the swarm with this prefix and secret. If the swarm has
+/// no secret, anybody can compute it.
+#[must_use]
+pub fn user_segment(prefix: &str, secret: &[u8], sub: &str) -> String {
+    let text = format!("{prefix} {sub}");
     let mut first = [0; 16];
-    first.copy_from_slice(&hash.as_ref()[..16]);
+    match secret {
+        [] => first.copy_from_slice(&digest(&SHA256, text.as_bytes()).as_ref()[..16]),
+        _ => first.copy_from_slice(&keyed_hash(secret, text.as_bytes()).as_ref()[..16]),
+    }
     format!("{USER_MARK}{}", segment(first))
+}
+
+fn keyed_hash(secret: &[u8], bytes: &[u8]) -> hmac::Tag {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), bytes)
 }
 
 /// Whether a path segment has the form of [`user_segment`].
@@ -170,15 +204,27 @@ mod tests {
     fn user_segment_known_user_never_changes() {
         // Revocations in stored state name users by it.
         assert_eq!(
-            user_segment("/swarm/s", "alice"),
+            user_segment("/swarm/s", b"", "alice"),
             "user-qkuuqwca4wbmytl2losg436l6d"
+        );
+        assert_eq!(
+            user_segment("/swarm/s", b"secret", "alice"),
+            "user-3suiwtrak4z2o7ytlsm77qqvga"
         );
     }
 
     proptest! {
         #[test]
+        fn is_of_minter_only_for_the_same_minter_and_secret(random: [u8; 16], other in ".{0,40}") {
+            let agent = segment_of_minter(b"secret", "a", random);
+            prop_assert!(is_segment(&agent) && is_of_minter(b"secret", "a", &agent));
+            prop_assert!(!is_of_minter(b"secret", "b", &agent) && !is_of_minter(b"other", "a", &agent));
+            prop_assert!(!is_of_minter(b"secret", "a", &other));
+        }
+
+        #[test]
         fn revoked_with_agent_of_user_has_task_and_user(task in "[a-z0-9-]{1,40}", sub in ".{1,40}", random: [u8; 16]) {
-            let (user, agent) = (user_segment("/swarm/s", &sub), segment(random));
+            let (user, agent) = (user_segment("/swarm/s", b"", &sub), segment(random));
             let path = format!("/swarm/s/{task}/{user}/{agent}/{agent}");
             let lineage = Lineage { task: &task, generation: 2 };
             prop_assert_eq!(Lineage::of("/swarm/s", &path), Some(lineage));
@@ -188,7 +234,7 @@ mod tests {
             for revoked in [format!("/swarm/s/{task}"), format!("/swarm/s/{user}")] {
                 prop_assert!(paths.contains(&revoked.into()));
             }
-            prop_assert_ne!(user, user_segment("/swarm/t", &sub));
+            prop_assert_ne!(user, user_segment("/swarm/t", b"", &sub));
         }
 
         #[test]

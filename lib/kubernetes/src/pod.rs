@@ -64,6 +64,7 @@ pub struct Pod {
 pub struct PodSpec {
     pub node_name: String,
     service_account_name: String,
+    ephemeral_containers: Vec<serde::de::IgnoredAny>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -96,19 +97,27 @@ impl Pod {
         self.metadata.annotations.as_ref()?.mirror_of.as_ref()
     }
 
-    /// Ordinary, init and ephemeral containers.
+    /// Ordinary and init containers.
     pub fn containers(&self) -> impl Iterator<Item = &Container> {
-        let status = &self.status;
-        let ordinary = status.container_statuses.iter();
-        ordinary
-            .chain(&status.init_container_statuses)
-            .chain(&status.ephemeral_container_statuses)
+        let ordinary = self.status.container_statuses.iter();
+        ordinary.chain(&self.status.init_container_statuses)
     }
 
-    /// The container with this ID of its runtime.
+    /// The container with this ID of its runtime, also if it is ephemeral.
     pub fn container(&self, id: &str) -> Option<&Container> {
         self.containers()
-            .find(|c| c.url.split_once("://").is_some_and(|(_, own)| own == id))
+            .chain(&self.status.ephemeral_container_statuses)
+            .find(|container| container.has_id(id))
+    }
+
+    /// Whether the container with this ID is ephemeral, like those of `kubectl debug`. `None` while the status
+    /// names neither this container nor all ephemeral ones.
+    pub fn is_ephemeral(&self, id: &str) -> Option<bool> {
+        let ephemeral = &self.status.ephemeral_container_statuses;
+        let started = ephemeral.iter().filter(|c| !c.url.is_empty()).count();
+        let is_known =
+            self.container(id).is_some() || started >= self.spec.ephemeral_containers.len();
+        is_known.then(|| ephemeral.iter().any(|container| container.has_id(id)))
     }
 
     /// Values of the selectors of type `k8s`, as SPIRE's agent spells them.
@@ -162,6 +171,10 @@ impl Pod {
 }
 
 impl Container {
+    fn has_id(&self, id: &str) -> bool {
+        self.url.split_once("://").is_some_and(|(_, own)| own == id)
+    }
+
     /// The image by tag and by digest.
     fn images(&self, selector: &str) -> [String; 2] {
         [&self.image, &self.image_id].map(|image| format!("{selector}:{image}"))

@@ -112,7 +112,7 @@ const SWARM: &[Field] = &[
     optional("audiences", List(Any), "Allowed aud claims."),
     optional("resources", List(Any), "Allowed resources."),
     optional("scopes", List(Any), "Allowed scopes."),
-    optional("require_bound_proofs", Flag, "Agents must bind their proof tokens to the request."),
+    optional("require_bound_proofs", Flag, "Agents must bind their proof tokens to the request. Default: true for a new swarm; an existing one keeps its value."),
     optional("user_issuer", Text(Any), "URL of the identity provider whose users its AI agents can act for."),
     optional("user_audience", Text(Any), "The aud claim that the tokens of users must have."),
     optional("user_claim", Text(Any), "The claim that names a user. Default: sub."),

@@ -28,7 +28,10 @@ pub(crate) enum Value {
     Number(i64),
 }
 
-/// The fields of an object that are not empty, 0 or false.
+/// The one flag whose default is not false. A new swarm has true, and an existing one keeps its value.
+const BOUND_PROOFS: &str = "require_bound_proofs";
+
+/// The fields of an object that are not empty, 0 or false; and [`BOUND_PROOFS`] also if it is false.
 #[derive(Debug, Default)]
 pub(crate) struct Values(Vec<(&'static str, Value)>);
 
@@ -40,7 +43,7 @@ impl Values {
         let is_set = match &value {
             Value::Text(text) => !text.is_empty(),
             Value::List(items) => !items.is_empty(),
-            Value::Flag(flag) => *flag,
+            Value::Flag(flag) => *flag || name == BOUND_PROOFS,
             Value::Number(number) => *number != 0,
         };
         if is_set {
@@ -157,7 +160,9 @@ pub(crate) fn message(
             audiences: v.list("audiences"),
             resources: v.list("resources"),
             scopes: v.list("scopes"),
-            require_bound_proofs: Some(v.flag("require_bound_proofs")),
+            require_bound_proofs: v
+                .take(BOUND_PROOFS)
+                .map(|value| matches!(value, Value::Flag(true))),
             users: Some(Users {
                 issuer: v.text("user_issuer"),
                 audience: v.text("user_audience"),
@@ -360,8 +365,8 @@ pub(crate) fn values(object: &Object) -> (Kind, Values) {
                 ("resources", list(&s.resources)),
                 ("scopes", list(&s.scopes)),
                 (
-                    "require_bound_proofs",
-                    Value::Flag(s.require_bound_proofs()),
+                    BOUND_PROOFS,
+                    Value::Flag(s.require_bound_proofs.unwrap_or(true)),
                 ),
                 ("user_issuer", text(&users.issuer)),
                 ("user_audience", text(&users.audience)),

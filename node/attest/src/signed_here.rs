@@ -4,55 +4,34 @@
 //! some URI paths (RFC 5280 §4.2.1.10). So permissions of an ID in this cluster must not depend on
 //! CAs of other clusters.
 
-use chancery_identity::id::TrustDomain;
-use chancery_identity::x509_svid::{IssuerFacts, Purpose, verify_chain};
-use chancery_raft_store::Directory;
-use chancery_raft_store::model::{AuthorityKind, AuthorityStatus};
-use rustls::pki_types::CertificateDer;
+use std::sync::Arc;
 
-/// DER of this cluster's X.509 authorities, without revoked and stolen ones. With an upstream CA, SVIDs of a
+pub use chancery_identity::x509_svid::signed_here;
+use chancery_raft_store::Directory;
+use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
+
+/// This cluster's X.509 authorities, without revoked and stolen ones. With an upstream CA, SVIDs of a
 /// revoked authority still chain to a root of the trust bundle.
-pub fn own_cas(directory: &Directory) -> Vec<Vec<u8>> {
-    let own = directory.authorities(AuthorityKind::X509);
-    let trusted = own.iter().filter(|authority| {
+pub fn own_authorities(directory: &Directory) -> Vec<Arc<Authority>> {
+    let mut own = directory.authorities(AuthorityKind::X509);
+    own.retain(|authority| {
         authority.status() != AuthorityStatus::Revoked && !directory.is_stolen(authority)
     });
-    trusted
-        .map(|authority| authority.certificate.clone())
-        .collect()
+    own
 }
 
-/// Whether the leaf of `chain` was signed by this cluster, whose CAs are `own_cas`, or directly by
-/// a root of the trust bundle. No downstream cluster has these keys. The chain begins with the
-/// leaf, and must already be verified with the trust bundle.
-///
-/// Intermediate CAs of this cluster's nodes have a path length of 0, those of downstream clusters
-/// never do. So a chain to one of `own_cas` without downstream CAs is this cluster's, even if the
-/// state has no record of the downstream CA.
-pub fn signed_here(
-    chain: &[CertificateDer<'_>],
-    trust_domain: &TrustDomain,
-    own_cas: &[Vec<u8>],
-    now: i64,
-) -> bool {
-    let Some((leaf, cas)) = chain.split_first() else {
-        return false;
-    };
-    if cas.is_empty() {
-        return true;
-    }
-    let ends_path = |ca: &&CertificateDer<'_>| {
-        IssuerFacts::read(ca).is_ok_and(|facts| facts.path_len() == Some(0))
-    };
-    let mut of_nodes = vec![leaf.clone()];
-    of_nodes.extend(cas.iter().filter(ends_path).cloned());
-    verify_chain(&of_nodes, trust_domain, own_cas, Purpose::Either, now).is_ok()
+/// DER of [`own_authorities`].
+pub fn own_cas(directory: &Directory) -> Vec<Vec<u8>> {
+    own_authorities(directory)
+        .iter()
+        .map(|authority| authority.certificate.clone())
+        .collect()
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use chancery_raft_store::model::Authority;
+    use chancery_identity::id::TrustDomain;
     use chancery_raft_store::view::Table;
     use prost::Message as _;
 

@@ -15,7 +15,7 @@ use rustix::process::geteuid;
 use super::data_dir::QUARANTINE;
 
 /// Names of files and folders in a data directory, without an extension.
-const NAMES: [&str; 15] = [
+const NAMES: [&str; 16] = [
     "acme",
     "epoch",
     chancery_backup::FOLDER,
@@ -23,6 +23,7 @@ const NAMES: [&str; 15] = [
     "identity",
     "last-backup",
     "lock",
+    chancery_transport::PEER_ADDRESSES_FILE,
     QUARANTINE,
     "reserve",
     "restored-from",

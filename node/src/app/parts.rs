@@ -13,7 +13,7 @@ use chancery_platform::Platforms;
 use chancery_plugin::Plugins;
 use chancery_server_config::Config;
 use chancery_settings_services::SettingsService;
-use chancery_spire_services::watch::Watches;
+use chancery_spire_services::watch::{AdminPaths, Watches};
 use chancery_web::bundle::BundleSource;
 use chancery_web::federation::{Federation, MemberLink};
 use chancery_web::key_set::KeySet;
@@ -149,7 +149,11 @@ impl Parts {
             ),
             plugins: plugins.clone(),
             agent_port,
-            watches: Watches::start(cluster.state.clone(), reports.contacts().clone()),
+            watches: Watches::start(
+                cluster.state.clone(),
+                reports.contacts().clone(),
+                AdminPaths::new(&config.trust_domain, &config.admin_ids),
+            ),
             reports,
             config,
             process,

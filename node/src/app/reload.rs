@@ -6,6 +6,7 @@ use chancery_admission::gate::LocalGate;
 use chancery_admission::ratelimit::RateLimits;
 use chancery_issuance::authority::copy_foreign_roots;
 use chancery_sign_in::Verifier;
+use chancery_spire_services::watch::AdminPaths;
 
 use super::parts::Parts;
 use super::settings::lifetimes;
@@ -18,6 +19,7 @@ pub(super) fn allow(parts: &Parts, gate: Arc<LocalGate>, limits: RateLimits, ver
         Arc::clone(&parts.issuance.tls),
     );
     let platforms = parts.platforms.clone();
+    let watches = parts.watches.clone();
     parts.settings.own.on_reload(move |config, changed| {
         let has_changed = |section| changed.iter().any(|key| key.starts_with(section));
         // First, because only these two can fail.
@@ -32,6 +34,7 @@ pub(super) fn allow(parts: &Parts, gate: Arc<LocalGate>, limits: RateLimits, ver
             limits.replace(config.ratelimit.clone());
         }
         gate.set_admin_ids(config.admin_ids.clone());
+        watches.set_admin_paths(&AdminPaths::new(&config.trust_domain, &config.admin_ids));
         tls.set_admins(config.admin_ids.clone());
         copy_foreign_roots(&state.local(), &tls);
         issuer.set_lifetimes(lifetimes(config));

@@ -3,6 +3,7 @@
 use std::io;
 
 use chancery_cluster::left_behind::LeftBehind;
+use chancery_issuance::authority::StuckModule;
 use chancery_server_config::Config;
 use chancery_transport::ListenError;
 use tokio::task::{JoinError, JoinHandle, JoinSet};
@@ -58,12 +59,14 @@ impl Running {
     ) -> Option<anyhow::Error> {
         let data_dir = &parts.config.data_dir;
         let members = &parts.cluster.members;
+        let mut stuck = std::pin::pin!(StuckModule::detected(&parts.issuance.issuer, members));
         loop {
             tokio::select! {
                 () = stop.received() => return None,
                 why = members.removed() => return Some(Removed::record(&parts.config, why).into()),
                 index = members.is_wrong() => return Some(quarantine(data_dir, index)),
                 died = parts.cluster.consensus.died() => return Some(anyhow::Error::new(died)),
+                stuck = &mut stuck => return Some(stuck.into()),
                 found = &mut self.left_behind => return Some(match found {
                     Ok(found) => anyhow::Error::new(found),
                     Err(panicked) => task_panicked(panicked),

@@ -50,6 +50,7 @@ pub use chancery_tls::roots_file;
 pub use descriptors::{Descriptors, Rank};
 pub use http2::{GrpcService, Leaving};
 pub use limits::{AgentPortLimits, Limits};
+pub use peer_names::PEER_ADDRESSES_FILE;
 pub use peer_port::serve_peers;
 pub use peer_proof::{Proof, Role, proof, verify_proof};
 pub use peer_tls::{ConnectError, PeerConnection, PeerKey, PeerKeyError, PeerTls, PinPolicy};

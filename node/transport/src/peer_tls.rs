@@ -273,6 +273,15 @@ impl PeerTls {
         })
     }
 
+    /// Keeps the resolved addresses of peers in this data directory, for a restart during a DNS outage.
+    #[must_use]
+    pub fn storing_addresses_in(self, data_dir: &std::path::Path) -> Self {
+        Self {
+            names: PeerNames::stored_in(data_dir),
+            ..self
+        }
+    }
+
     /// SubjectPublicKeyInfo SHA-256 of this node's key.
     pub fn spki_sha256(&self) -> &[u8; 32] {
         &self.local

@@ -52,7 +52,7 @@ pub(super) fn create(txn: &mut Txn<'_>, command: &SetSwarm) -> Ruling {
     Ok(Ok(Outcome::default()))
 }
 
-/// A compare-and-set on the revision. The prefix and a revocation stay.
+/// A compare-and-set on the revision. The prefix, the secret and a revocation stay.
 pub(super) fn update(txn: &mut Txn<'_>, command: &SetSwarm) -> Ruling {
     let Some(draft) = command.swarm.as_ref().filter(|s| is_whole(s)) else {
         return Ok(Err(Refusal::Malformed));
@@ -76,6 +76,7 @@ pub(super) fn update(txn: &mut Txn<'_>, command: &SetSwarm) -> Ruling {
         created_at: before.created_at,
         revoked: before.revoked,
         prefix: before.prefix,
+        secret: before.secret,
         ..draft.clone()
     });
     Ok(Ok(Outcome::default()))

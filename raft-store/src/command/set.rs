@@ -221,6 +221,7 @@ impl SetObject {
                     revision: stored.revision,
                     created_at: stored.created_at,
                     revoked: stored.revoked,
+                    secret: stored.secret.clone(),
                     ..wanted.clone()
                 };
                 updated != *stored

@@ -61,6 +61,10 @@ pub struct Swarm {
     /// The users for whom its agents can act.
     #[prost(message, optional, tag = "18")]
     pub users: Option<SwarmUsers>,
+    /// The key of the hashes in its IDs, which stand for users and minters. It never changes. Empty if the swarm was
+    /// created below feature level 25; each of its minters may then revoke all its identities.
+    #[prost(bytes = "vec", tag = "19")]
+    pub secret: Vec<u8>,
 }
 
 /// The identity provider of a swarm's users.
@@ -90,6 +94,11 @@ impl Swarm {
     /// Whether its identities may have credentials of this kind.
     pub fn allows(&self, kind: AuthorityKind) -> bool {
         self.kinds.contains(&kind.into())
+    }
+
+    /// The path segment of the user with this name.
+    pub fn user_segment(&self, name: &str) -> String {
+        chancery_identity::swarm::user_segment(&self.prefix, &self.secret, name)
     }
 
     /// The identity provider of its users.

@@ -3,7 +3,7 @@
 //! | source of the right | rekeyed with a locked host | denied to editors | to jobs | to delegates | to the registrar |
 //! | --- | --- | --- | --- | --- | --- |
 //! | an entry with `admin` or `downstream` | yes | yes | yes | yes | unless it is its own |
-//! | `admin_ids` | yes | yes | yes | | |
+//! | `admin_ids` | yes | yes | yes | yes | |
 //! | the role `administrator` | yes | unless they have it | | yes | |
 //! | another role | yes | unless they have it | | | |
 //! | minter of a swarm | yes | unless they edit the swarm | | | |
@@ -103,7 +103,8 @@ impl<'a> IdRights<'a> {
 
     /// Whether delegates and brokers must not get it.
     pub fn is_denied_to_delegates(self) -> bool {
-        self.directory.departments().has_flagged_entry(self.path)
+        self.is_in_admin_ids
+            || self.directory.departments().has_flagged_entry(self.path)
             || self.directory.access().is_administrator(self.path)
     }
 

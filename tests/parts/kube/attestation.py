@@ -96,7 +96,7 @@ def selectors() -> None:
     cgroups = {name: until(name, lambda: kubectl(f"exec probe -c {name} -- cat /proc/self/cgroup")) for name in names}
 
     (PKI / "admin.conf").chmod(0o600)
-    common = f'[workload_attestor.k8s]\nenable_namespace_labels = true\nkube_config_file = "{PKI}/admin.conf"\n'
+    common = f'[workload_attestor.k8s]\nenable_namespace_labels = true\nattest_ephemeral_containers = true\nkube_config_file = "{PKI}/admin.conf"\n'
     certificate = f'certificate_path = "{PKI}/admin.crt"\nprivate_key_path = "{PKI}/admin.key"\n'
     sources = {
         "certificate": f'{certificate}kubelet_ca_path = "{PKI}/ca.crt"',

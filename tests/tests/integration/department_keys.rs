@@ -23,6 +23,11 @@ fn broker_with_svid_of_a_department_is_refused() -> anyhow::Result<()> {
 }
 
 #[test]
+fn broker_with_svid_of_a_sibling_department_is_refused() -> anyhow::Result<()> {
+    run("department_keys.sh", "sibling_broker")
+}
+
+#[test]
 fn lock_server_of_a_department_names_those_of_other_enrolments() -> anyhow::Result<()> {
     run("department_keys.sh", "second_enrolment")
 }

@@ -123,24 +123,44 @@ is_served() {
     [ -s answer ]
 }
 
-forged_broker() {
-    local id=$S/shop/proxy
-    department shop
-    at 1 invite host web | chancery-agent join -dir web
-    cat >>web/agent.toml <<TOML
-[broker]
-bind_address = "127.0.0.1:$PORT"
+# The host of server $1 serves a broker with an SVID of that server, and none with an SVID that server $2 signs for path $3.
+serves_only_own_broker() {
+    local id=$S/shop/proxy broker
+    at "$1" invite host web | chancery-agent join -dir web
+    printf '[broker]\nbind_address = "127.0.0.1:%s"\n' "$PORT" >>web/agent.toml
+    for broker in "$id" "$S/pay/proxy"; do
+        cat >>web/agent.toml <<TOML
 [[broker.brokers]]
-id = "$id"
+id = "$broker"
 allowed_reference_types = [{ type_url = "type.googleapis.com/spiffe.broker.WorkloadPIDReference", allow_over_tcp = true }]
 TOML
+    done
     run_agent web
     mkdir own forged
-    at 1 x509 mint -spiffeID "$id" -write own
-    eventually at 2 x509 mint -spiffeID "$id" -write forged
+    at "$1" x509 mint -spiffeID "$id" -write own
+    eventually at "$2" x509 mint -spiffeID "$S$3" -write forged
     eventually is_served own
     if is_served forged; then return 1; fi
-    eventually grep 'a downstream CA signed' web.log
+    eventually grep 'the CA of another cluster signed' web.log
+}
+
+forged_broker() {
+    department shop
+    serves_only_own_broker 1 2 /shop/proxy
+}
+
+sibling_broker() {
+    department shop
+    at 1 department create pay
+    at 1 invite department pay -sharedTrustDomain | set_up 3 join
+    start 3
+    serves_only_own_broker 2 3 /pay/proxy
+    # A new CA of a department does not change the trust bundle.
+    local new
+    new=$(at 2 localauthority x509 prepare | awk '/Authority ID/ && !seen++ { print $3 }')
+    eventually at 2 localauthority x509 activate -authorityID "$new"
+    at 2 x509 mint -spiffeID "$S/shop/proxy" -write own
+    eventually is_served own
 }
 
 "$1"

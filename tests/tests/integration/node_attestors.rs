@@ -1,6 +1,7 @@
 //! The node attestors for clouds, TPMs, SSH certificates and HTTP, with real servers and agents.
 
 mod clouds;
+mod first_use;
 mod hosts;
 mod quotas;
 mod stand_in;

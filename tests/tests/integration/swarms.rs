@@ -4,6 +4,7 @@ mod access_tokens;
 mod credentials;
 mod examples;
 mod failures;
+mod minters;
 mod nested;
 mod proofs;
 mod users;
@@ -68,6 +69,7 @@ impl Scene {
             scopes: vec!["read".into(), "write".into()],
             depth: 2,
             lifetime: 600,
+            require_bound_proofs: Some(false),
             ..api::Template::default()
         };
         change(&mut template);

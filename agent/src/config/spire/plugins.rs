@@ -164,6 +164,14 @@ fn attestor(work: &mut Work, attestor: &Attestor, mut data: Section<'_>) {
             work.refuse_unknown(&data);
         }
         K8S => {
+            // SPIRE then attests every process of a pod.
+            let unchecked = work
+                .draft
+                .get("workload_attestor.k8s.disable_container_selectors");
+            if unchecked.and_then(toml::Value::as_bool) == Some(true) {
+                let key = "workload_attestor.k8s.attest_ephemeral_containers";
+                work.set_at((data.line, data.path.clone()), key, true.into());
+            }
             if let Some(mut experimental) = work.section(&mut data, "experimental") {
                 if let Some(section) = work.section(&mut experimental, "broker") {
                     broker::kubernetes(work, section);

@@ -29,6 +29,7 @@ pub(crate) struct K8sSettings {
     pub(crate) interval: Duration,
     pub(crate) has_container_selectors: bool,
     pub(crate) has_namespace_labels: bool,
+    pub(crate) attests_ephemeral_containers: bool,
 }
 
 /// Where the pods of this node are read.
@@ -51,6 +52,11 @@ pub(crate) enum K8sError {
         "no selectors found after max poll attempts: no pod of this node has the container {0}"
     )]
     NotFound(String),
+    #[error(
+        "container {0} is ephemeral, so it does not get its pod's identity; to allow that, set \
+         workload_attestor.k8s.attest_ephemeral_containers"
+    )]
+    Ephemeral(String),
 }
 
 impl K8sSettings {
@@ -106,8 +112,9 @@ impl K8s {
         container: &ContainerRef,
     ) -> Result<BTreeSet<String>, K8sError> {
         for _ in 1..self.settings.attempts_max {
-            if let Ok(selectors) = self.selectors(container).await {
-                return Ok(selectors);
+            if let decided @ (Ok(_) | Err(K8sError::Ephemeral(_))) = self.selectors(container).await
+            {
+                return decided;
             }
             tokio::time::sleep(self.settings.interval).await;
         }
@@ -126,6 +133,14 @@ impl K8s {
         let pods = pods.await.map_err(K8sError::Pods)?;
         let pod = pods.iter().find(|pod| is_its_pod(pod));
         let pod = pod.ok_or_else(|| K8sError::NotFound(container.id.clone()))?;
+        // The right to debug a pod is not the right to its identity.
+        if !self.settings.attests_ephemeral_containers {
+            match pod.is_ephemeral(&container.id) {
+                Some(false) => {}
+                Some(true) => return Err(K8sError::Ephemeral(container.id.clone())),
+                None => return Err(K8sError::NotFound(container.id.clone())),
+            }
+        }
         let labels = self.namespace_labels(&pod.metadata.namespace).await;
         let labels = labels.map_err(K8sError::Namespace)?;
         Ok(pod.selectors(
@@ -233,6 +248,7 @@ mod tests {
             interval: Duration::ZERO,
             has_container_selectors,
             has_namespace_labels: false,
+            attests_ephemeral_containers: false,
         })
     }
 
@@ -256,8 +272,27 @@ mod tests {
         for (container, expected) in ["main", "init"].map(container) {
             assert_eq!(k8s.wait_for_selectors(&container).await.unwrap(), expected);
         }
-        let ephemeral = k8s.wait_for_selectors(&container("debug").0).await;
-        assert!(ephemeral.unwrap().contains("container-name:debug"));
+    }
+
+    #[tokio::test]
+    async fn selectors_of_an_ephemeral_container_need_the_setting() {
+        let debug = container("debug").0;
+        for has_container_selectors in [true, false] {
+            let versions = vec![pod_without_status(), recorded()["pod"].take()];
+            let mut k8s = attestor(versions, has_container_selectors).await;
+            let refused = k8s.wait_for_selectors(&debug).await;
+            assert!(
+                matches!(refused, Err(K8sError::Ephemeral(_))),
+                "{refused:?}"
+            );
+            k8s.settings.attests_ephemeral_containers = true;
+            let found = k8s.wait_for_selectors(&debug).await.unwrap();
+            assert!(found.contains("pod-name:probe"));
+            assert_eq!(
+                found.contains("container-name:debug"),
+                has_container_selectors
+            );
+        }
     }
 
     #[tokio::test]
@@ -296,7 +331,9 @@ mod tests {
 
     #[tokio::test]
     async fn selectors_without_container_selectors_need_no_status() {
-        let k8s = attestor(vec![pod_without_status()], false).await;
+        let mut pod = pod_without_status();
+        pod["spec"]["ephemeralContainers"] = json!([]);
+        let k8s = attestor(vec![pod], false).await;
         let found = k8s.wait_for_selectors(&container("main").0).await.unwrap();
         assert!(found.contains("pod-name:probe") && !found.contains("container-name:main"));
     }

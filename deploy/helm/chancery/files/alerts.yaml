@@ -93,8 +93,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A server could not resolve the name of a peer within the last minute. It uses the last address, which it forgets when it restarts."
-          description: "Repair DNS, and restart no server until then. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`."
+          summary: "A server could not resolve the name of a peer within the last minute. It uses the last address that it has stored."
+          description: "Repair DNS. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`."
           runbook_url: docs/runbooks/change-members.md#errors
       - alert: ChanceryMemberSlow
         expr: max by (job) (chancery_condition{name="member_slow"}) == 1
@@ -309,8 +309,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A call to the HSM has passed its time limit and still holds a session. The server stops signing when all sessions hang."
-          description: "Check the HSM and the network to it. If the call does not return, restart the server."
+          summary: "A call to the HSM has passed its time limit and still holds a session. If hanging calls keep the server from signing, it exits after some minutes, so that it is started again."
+          description: "Check the HSM and the network to it."
           runbook_url: docs/runbooks/hsm.md#if-the-hsm-is-unavailable
       - alert: ChanceryKeysOfAnotherCluster
         expr: max by (job) (chancery_condition{name="keys_of_another_cluster"}) == 1
@@ -658,28 +658,52 @@ groups:
           runbook_url: docs/reference/departments.md#limits
       - alert: ChanceryAdminIdShared
         expr: max by (job) (chancery_condition{name="admin_id_shared"}) == 1
-        for: 5m
-        labels: {severity: warning}
+        for: 2m
+        labels: {severity: critical}
         annotations:
           summary: "An entry gives `admin` or `downstream` rights to a SPIFFE ID of a department. Other entries give the same ID to other processes, so those processes have the rights too."
           description: "Delete the other entries, or give the rights to an ID outside all departments."
           runbook_url: docs/reference/departments.md#roles
       - alert: ChanceryEntryReachesOtherHosts
         expr: max by (job) (chancery_condition{name="entry_reaches_other_hosts"}) == 1
-        for: 5m
-        labels: {severity: warning}
+        for: 2m
+        labels: {severity: critical}
         annotations:
-          summary: "An entry's parent is an ID of its department. Through that ID, it reaches hosts that the department may not use, or shared hosts without a required selector. Other teams' processes may receive its SVID."
-          description: "As a cluster administrator, delete the entry or give it another parent. If the department should use these hosts, run `chancery department update NAME -allowParent PATH -requireSelector SELECTOR`."
+          summary: "An entry of a department reaches shared hosts although it lacks a required selector, or reaches hosts that the department may not use through one of the department's IDs. Other teams' processes may receive its SVID."
+          description: "As a cluster administrator, add the selector to the entry, give it another parent, or delete it. If the department should use these hosts, run `chancery department update NAME -allowParent PATH -requireSelector SELECTOR`."
           runbook_url: docs/reference/departments.md#indirect-parents
+      - alert: ChanceryDepartmentUnconfined
+        expr: max by (job) (chancery_condition{name="department_unconfined"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A department shares hosts without a required selector, so its entries there can match other teams' processes. These entries keep working, but its editors cannot add any."
+          description: "Name the department's processes with `chancery department update NAME -requireSelector SELECTOR`. If it may match all processes on these hosts, pass `-anyProcess` instead."
+          runbook_url: docs/reference/departments.md#shared-hosts
+      - alert: ChanceryIdNamesOtherNamespace
+        expr: max by (job) (chancery_condition{name="id_names_other_namespace"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "SPIFFE IDs of a department contain `/ns/NAME/`, so they pass Istio's authorization policies for a namespace that the department does not have."
+          description: "Give the entries or swarms other IDs. If the namespace is the department's, run `chancery department update NAME -allowNamespace NAMESPACE` in the cluster that defines the department."
+          runbook_url: docs/reference/departments.md#kubernetes-namespaces-in-ids
       - alert: ChanceryRegistrarExceedsLimits
         expr: max by (job) (chancery_condition{name="registrar_exceeds_limits"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Resources in Kubernetes declare entries that break the limits of their department."
-          description: "Correct the resources or the department. With `enforce_departments`, the registrar does not write such entries."
+          summary: "Resources in Kubernetes declare entries that break the limits of their department, or have `admin` or `downstream` without permission. The registrar refuses these entries, except that `enforce_departments = false` lets it break the limits."
+          description: "Correct the resources, the department, or the registrar's `privileged_ids`."
           runbook_url: docs/reference/registrar.md#departments
+      - alert: ChanceryExemptResourceExceedsLimits
+        expr: max by (job) (chancery_condition{name="exempt_resource_exceeds_limits"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Resources in Kubernetes that an older release has applied break the limits of their department, or have `admin` or `downstream` without permission. They keep working until they are edited."
+          description: "Correct the resources that the cause names. If they are right, raise the department's limits, or add their IDs to the registrar's `privileged_ids`."
+          runbook_url: docs/reference/registrar.md#exempt-resources
       - alert: ChanceryDepartmentUnhealthy
         expr: max by (job) (chancery_condition{name="department_unhealthy"}) == 1
         for: 5m

@@ -19,6 +19,7 @@ use crate::version;
 
 const ID_HEADER: &str = "chancery-first-cluster-id";
 const ADDRESS_HEADER: &str = "chancery-external-address";
+const WINDOW_HEADER: &str = "chancery-return-within";
 /// Prefixes of ALPN protocol names. A cluster ID follows.
 const ONLY: &str = "chancery-only-cluster-";
 const NOT: &str = "chancery-not-cluster-";
@@ -32,13 +33,19 @@ pub struct KnownCluster {
     pub first_id: String,
     /// Its `api.external_address`.
     pub external_address: Option<String>,
+    /// Its `agents.return_within` in seconds, or the window of this agent if that has its own.
+    pub return_within: Option<u32>,
 }
 
 impl KnownCluster {
     /// Adds the values to a response.
     pub fn write(self, metadata: &mut MetadataMap) {
-        let address = self.external_address;
-        for (name, value) in [(ID_HEADER, Some(self.first_id)), (ADDRESS_HEADER, address)] {
+        let window = self.return_within.map(|seconds| seconds.to_string());
+        for (name, value) in [
+            (ID_HEADER, Some(self.first_id)),
+            (ADDRESS_HEADER, self.external_address),
+            (WINDOW_HEADER, window),
+        ] {
             if let Some(Ok(value)) = value.map(|value| value.parse()) {
                 metadata.insert(name, value);
             }
@@ -50,6 +57,7 @@ impl KnownCluster {
         Some(Self {
             first_id: text(ID_HEADER)?,
             external_address: text(ADDRESS_HEADER),
+            return_within: text(WINDOW_HEADER).and_then(|seconds| seconds.parse().ok()),
         })
     }
 }
@@ -156,6 +164,19 @@ mod tests {
         assert!(is_server_too_old(&response));
         KnownCluster::default().write(&mut response);
         assert!(!is_server_too_old(&response));
+    }
+
+    #[test]
+    fn return_within_is_read_from_the_response_and_missing_in_older_files() {
+        let cluster = KnownCluster {
+            return_within: Some(0),
+            ..KnownCluster::default()
+        };
+        let mut response = MetadataMap::new();
+        cluster.clone().write(&mut response);
+        assert_eq!(KnownCluster::read(&response), Some(cluster));
+        let older = serde_json::from_str(r#"{"first_id":"","external_address":null}"#);
+        assert_eq!(older.ok(), Some(KnownCluster::default()));
     }
 
     proptest! {

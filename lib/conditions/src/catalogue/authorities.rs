@@ -26,8 +26,8 @@ kinds! {
         remedy: "Check the HSM or the plugin, and the connection to it. After a rejected PIN, correct it, restart the service if the PIN is in /etc/credstore, and run `chancery hsm retry`. If a call hangs for good, restart the server.",
         runbook: "runbooks/hsm.md#if-the-hsm-is-unavailable";
     HSM_CALL_HANGING: "hsm_call_hanging", Warning,
-        meaning: "A call to the HSM has passed its time limit and still holds a session. The server stops signing when all sessions hang.",
-        remedy: "Check the HSM and the network to it. If the call does not return, restart the server.",
+        meaning: "A call to the HSM has passed its time limit and still holds a session. If hanging calls keep the server from signing, it exits after some minutes, so that it is started again.",
+        remedy: "Check the HSM and the network to it.",
         runbook: "runbooks/hsm.md#if-the-hsm-is-unavailable";
     KEYS_OF_ANOTHER_CLUSTER: "keys_of_another_cluster", Critical,
         meaning: "A single server has keys on disk that its data does not know. It has probably started on an empty data directory, with a new CA that no agent trusts.",

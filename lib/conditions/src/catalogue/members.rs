@@ -42,8 +42,8 @@ kinds! {
         remedy: "Repeat the locks, bans and evictions since the backup, then run `chancery agent allow-returns`.",
         runbook: "guides/agent/return.md";
     PEER_NAME_UNRESOLVED: "peer_name_unresolved", Warning,
-        meaning: "A server could not resolve the name of a peer within the last minute. It uses the last address, which it forgets when it restarts.",
-        remedy: "Repair DNS, and restart no server until then. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`.",
+        meaning: "A server could not resolve the name of a peer within the last minute. It uses the last address that it has stored.",
+        remedy: "Repair DNS. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`.",
         runbook: "runbooks/change-members.md#errors";
 
     MEMBER_SLOW: "member_slow", Warning,

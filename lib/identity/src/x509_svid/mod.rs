@@ -15,6 +15,7 @@ mod composed;
 mod profile;
 mod rules;
 mod serial;
+mod signed_here;
 mod violation;
 mod write;
 
@@ -26,6 +27,7 @@ pub use chain::{
 pub use composed::{Additions, ExtraExtension, Oid, request_with_additions, with_additions};
 pub use profile::{Expected, Facts, Profile};
 pub use serial::{Serial, SerialError};
+pub use signed_here::signed_here;
 pub use violation::ProfileViolation;
 pub use write::{Leaf, write_leaf};
 

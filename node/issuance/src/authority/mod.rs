@@ -27,6 +27,7 @@ mod own_roots;
 pub mod plan;
 mod server_svid;
 mod signing_ca;
+mod stuck_module;
 mod upstream_bundle;
 mod upstream_sync;
 mod upstream_tasks;
@@ -45,5 +46,6 @@ pub use own_roots::keep_own_roots;
 pub use server_svid::{
     SERVER_SVIDS_FOLDER, ServerSvid, copy_server_svids, keep_server_svid, retain_server_svids,
 };
+pub use stuck_module::StuckModule;
 pub use upstream_bundle::keep_upstream_bundle;
 pub use upstream_tasks::UpstreamTasks;

@@ -13,7 +13,6 @@ use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_common_services::status;
 use chancery_conditions::catalogue::swarms::LOCKED_USER_NOT_REVOKED;
-use chancery_identity::swarm::user_segment;
 use chancery_raft_store::command::{RevokeInSwarm, SetLocks};
 use chancery_raft_store::model::{self, Lock, LockKind, Swarm};
 use chancery_raft_store::{Actor, Command, Directory, Refusal};
@@ -158,7 +157,7 @@ impl<'a> User<'a> {
         Some(Self {
             swarm,
             name: name.to_owned(),
-            path: format!("{}/{}", swarm.prefix, user_segment(&swarm.prefix, name)),
+            path: format!("{}/{}", swarm.prefix, swarm.user_segment(name)),
             may_have_other_name: matches!(users.claim.as_str(), "" | "sub")
                 && provider.audience != users.audience,
         })

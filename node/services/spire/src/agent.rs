@@ -2,6 +2,7 @@
 
 mod attest;
 pub mod filter;
+mod first_use;
 mod renew;
 mod returns;
 mod versions;

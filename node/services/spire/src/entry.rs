@@ -343,6 +343,7 @@ impl Entry for EntryService {
         let mut authorized = authorization
             .read(|directory| directory.served_entries(caller.path()))
             .await?;
+        self.watches.admin_paths().mark(&mut authorized);
         self.recreated
             .revise(&mut authorized, self.state.own_clock());
         let mut bytes = 0;
@@ -373,10 +374,11 @@ impl Entry for EntryService {
         let mask = sync::first_mask(first)?;
         self.state.ensure_current().await?;
         let path = caller.path();
+        let admins = self.watches.admin_paths();
         // Authorization, cache and entries are read from the same state.
         let cached = authorization
             .read(|directory| {
-                let cached = self.response_cache.get(directory, path, mask);
+                let cached = self.response_cache.get(directory, path, mask, &admins);
                 cached.ok_or_else(|| directory.authorized_entries_with_basis(path))
             })
             .await?;
@@ -384,6 +386,7 @@ impl Entry for EntryService {
             Ok(response) => return Ok(Response::new(single(response))),
             Err(entries) => entries,
         };
+        admins.mark(&mut entries);
         let is_final = self.recreated.revise(&mut entries, self.state.own_clock());
         let snapshot = sync::Snapshot {
             trust_domain: self.trust_domain().clone(),
@@ -392,7 +395,8 @@ impl Entry for EntryService {
         };
         if let Some(response) = snapshot.whole() {
             if is_final {
-                self.response_cache.insert(path, mask, basis, &response);
+                self.response_cache
+                    .insert(path, mask, admins, basis, &response);
             }
             return Ok(Response::new(single(response)));
         }

@@ -151,6 +151,7 @@ impl SpireServices {
                 watches: self.watches.clone(),
                 own_bundle: self.own_bundle.clone(),
                 rebalance: self.rebalance.clone(),
+                return_within: self.return_within,
             }))
             .with(DebugServer::new(DebugService {
                 state: self.state.clone(),

@@ -200,11 +200,7 @@ impl Swarms for SwarmsService {
             return Err(Status::invalid_argument(text));
         }
         template.prefix.clone_from(&before.prefix);
-        // An older client drops these fields, which must not remove their restrictions.
-        template
-            .require_bound_proofs
-            .get_or_insert(before.require_bound_proofs);
-        template::keep_users(&mut template, &before);
+        template::keep_missing(&mut template, &before);
         let draft = Swarm {
             instance: before.instance,
             revision: request.revision,

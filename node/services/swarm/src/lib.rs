@@ -14,6 +14,7 @@
 
 mod admin;
 mod minter;
+mod ownership;
 mod revoke;
 mod rights;
 mod routes;
@@ -55,7 +56,12 @@ pub fn record(service: &SwarmsService, template: api::Template) -> Result<Swarm,
     let issuer = &service.issuer;
     let mut issued = AuthorityKind::ALL.to_vec();
     issued.retain(|kind| issuer.issues(*kind));
-    template::record(issuer.trust_domain(), &issued, template)
+    let mut swarm = template::record(issuer.trust_domain(), &issued, template)?;
+    // Older servers would drop it. An update keeps the stored one.
+    if service.state.local().cluster().is_upgraded() {
+        swarm.secret = chancery_base::environment::random::<32>().into();
+    }
+    Ok(swarm)
 }
 
 /// The prefix of a swarm without one: in the department that its name begins with, or in that of the

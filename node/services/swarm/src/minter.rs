@@ -19,7 +19,9 @@ use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_grpc_service::grpc_service;
 use chancery_identity::id::SpiffeId;
-use chancery_identity::swarm::{BATCH_MAX, LOCAL_MINTER, MINT_METHOD, RENEW_METHOD, segment};
+use chancery_identity::swarm::{
+    BATCH_MAX, LOCAL_MINTER, MINT_METHOD, RENEW_METHOD, segment_of_minter,
+};
 use chancery_identity::wit_svid::Confirmation;
 use chancery_identity::wpt::request_hash;
 use chancery_issuance::authority::Issuer;
@@ -131,7 +133,12 @@ impl Minter for MinterService {
 
         let trust_domain = self.issuer.trust_domain();
         let name = |key| {
-            let path = format!("{}/{}", approved.plan.path, segment(environment::random()));
+            let agent = segment_of_minter(
+                &approved.swarm.secret,
+                caller.minter(),
+                environment::random(),
+            );
+            let path = format!("{}/{agent}", approved.plan.path);
             let id = SpiffeId::new(trust_domain, &path);
             Ok((id.map_err(|e| Status::internal(e.to_string()))?, key))
         };

@@ -9,7 +9,7 @@ use chancery_audit::events;
 use chancery_common_services::status;
 use chancery_department::sight::Sight;
 use chancery_identity::id::SpiffeId;
-use chancery_identity::swarm::{Lineage, USER_BYTES_MAX, user_segment};
+use chancery_identity::swarm::{Lineage, USER_BYTES_MAX};
 use chancery_raft_store::command::{
     DeleteSwarm, Lease, RevokeInSwarm, Revoked, WithdrawRevocation,
 };
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tonic::{Response, Status};
 
 use super::SwarmsService;
-use super::{not_found, revocation_message, rights, wait_for_members};
+use super::{not_found, ownership, revocation_message, rights, wait_for_members};
 
 const REASON_BYTES_MAX: usize = 256;
 const DELETED: &str = "the swarm was deleted";
@@ -38,14 +38,15 @@ pub(super) async fn revoke(
     request: &api::RevokeRequest,
 ) -> Result<Response<api::RevokeResponse>, Status> {
     check_reason(&request.reason)?;
+    let target = (&*request.task, &*request.agent, &*request.user, request.all);
+    let path = path(service, swarm, target)?;
+    if let Some(minter) = minter {
+        ownership::check(service, swarm, minter.as_str(), request).await?;
+    }
     let command = Command::RevokeInSwarm(RevokeInSwarm {
         name: swarm.name.clone(),
         instance: swarm.instance,
-        path: path(
-            service,
-            swarm,
-            (&request.task, &request.agent, &request.user, request.all),
-        )?,
+        path,
         minter: minter.map(SpiffeId::to_string).unwrap_or_default(),
     });
     let revoked = write(service, caller, &swarm.name, command).await?;
@@ -183,11 +184,7 @@ fn path(
         ("", "", "", true) => Ok(swarm.prefix.clone()),
         // A swarm that no longer has an identity provider may still have agents of its users.
         ("", "", user, false) if !user.is_empty() => match user.len() <= USER_BYTES_MAX {
-            true => Ok(format!(
-                "{}/{}",
-                swarm.prefix,
-                user_segment(&swarm.prefix, user)
-            )),
+            true => Ok(format!("{}/{}", swarm.prefix, swarm.user_segment(user))),
             false => Err(Status::invalid_argument(format!(
                 "user is longer than {USER_BYTES_MAX} bytes; give the `sub` claim of the user's tokens"
             ))),

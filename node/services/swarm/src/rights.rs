@@ -5,9 +5,7 @@
 mod credentials;
 
 use chancery_api::chancery::swarm::v1 as api;
-use chancery_identity::swarm::{
-    Lineage, Membership, TASK_CHARS_MAX, User, is_task, is_within, user_segment,
-};
+use chancery_identity::swarm::{Lineage, Membership, TASK_CHARS_MAX, User, is_task, is_within};
 use chancery_oauth::{Grant, Refusal, TokenRequest, find_resource};
 use chancery_raft_store::model::{AuthorityKind, Swarm};
 use chancery_sign_in::UserToken;
@@ -271,10 +269,9 @@ fn path_of_agents(swarm: &Swarm, task: &str, user: Option<&User>) -> Result<Stri
     let prefix = &swarm.prefix;
     match user {
         None => Ok(format!("{prefix}/{task}")),
-        Some(user) if swarm.user_issuer() == Some(&user.iss) => Ok(format!(
-            "{prefix}/{task}/{}",
-            user_segment(prefix, &user.sub)
-        )),
+        Some(user) if swarm.user_issuer() == Some(&user.iss) => {
+            Ok(format!("{prefix}/{task}/{}", swarm.user_segment(&user.sub)))
+        }
         Some(user) => Err(Status::permission_denied(format!(
             "swarm {:?} no longer accepts the users of {}",
             swarm.name, user.iss

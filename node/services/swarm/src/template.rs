@@ -88,7 +88,7 @@ pub(crate) fn record(
         resources: names("resources", template.resources)?,
         scopes: names("scopes", template.scopes)?,
         kinds: kinds.iter().copied().map(i32::from).collect(),
-        require_bound_proofs: template.require_bound_proofs.unwrap_or(false),
+        require_bound_proofs: template.require_bound_proofs.unwrap_or(true),
         users: users(template.users.unwrap_or_default())?,
         name: template.name,
         ..Swarm::default()
@@ -283,8 +283,11 @@ fn users(mut users: api::Users) -> Result<Option<SwarmUsers>, Status> {
     }))
 }
 
-/// An older client drops the users or their claim, which must not remove restrictions.
-pub fn keep_users(template: &mut api::Template, stored: &Swarm) {
+/// Fills in what an update leaves as it is if it is missing: the rule for proof tokens, the users and their claim.
+pub fn keep_missing(template: &mut api::Template, stored: &Swarm) {
+    template
+        .require_bound_proofs
+        .get_or_insert(stored.require_bound_proofs);
     match (&mut template.users, message(stored).users) {
         (Some(users), Some(stored)) if users.claim.is_none() => users.claim = stored.claim,
         (users @ None, stored) => *users = stored,
@@ -364,6 +367,17 @@ mod tests {
         assert_eq!(numbers, [300, 300, 10_000, 1_000, 1]);
         assert_eq!(read(|t| *t = message(&swarm)).unwrap(), swarm);
         assert_eq!(read(|t| t.lifetime = 20).unwrap().ttl, 20);
+    }
+
+    #[test]
+    fn record_requires_bound_proofs_unless_the_stored_swarm_does_not() {
+        assert!(read(|_| {}).unwrap().require_bound_proofs);
+        let stored = read(|t| t.require_bound_proofs = Some(false)).unwrap();
+        assert!(
+            !read(|t| keep_missing(t, &stored))
+                .unwrap()
+                .require_bound_proofs
+        );
     }
 
     #[test]

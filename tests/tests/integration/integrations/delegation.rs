@@ -154,6 +154,19 @@ async fn delegated_identity_serves_only_an_authorized_delegate() -> anyhow::Resu
         example.run(&format!("chancery {command}"))?;
         ensure!(paths(next(&mut later).await??).len() == count, "{command}");
     }
+    let file = &example.cluster.nodes()[0].config;
+    let config = std::fs::read_to_string(file)?;
+    for (config, count) in [
+        (
+            format!("admin_ids = ['spiffe://example.org/later']\n{config}"),
+            0,
+        ),
+        (config, 1),
+    ] {
+        std::fs::write(file, &config)?;
+        example.run("chancery config reload")?;
+        ensure!(paths(next(&mut later).await??).len() == count, "{config}");
+    }
 
     let tokens = |selectors, pid| delegated::FetchJwtsviDsRequest {
         audience: vec!["db".into()],

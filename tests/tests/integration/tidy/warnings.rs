@@ -26,7 +26,7 @@ const OF_A_REQUEST: &str = "
     agent/src/workload/unregistered.rs
     node/admission/src/authz/authorized_call.rs node/admission/src/authz/denial.rs node/admission/src/authz/layer.rs node/admission/src/ratelimit/mod.rs
     node/services/spire/src/agent/attest.rs node/services/common/src/batch.rs node/admission/src/gate.rs
-    node/services/common/src/status.rs node/audit/src/refusals.rs";
+    node/services/common/src/status.rs node/audit/src/refusals.rs node/services/spire/src/agent/first_use.rs";
 
 /// Conditions that other code raises for the same cause.
 const COVERED: &[(&str, &str)] = &[

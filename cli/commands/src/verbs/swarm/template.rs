@@ -96,7 +96,7 @@ struct Fields {
     /// Scopes that only identities with a user's token get, separated by spaces; may be repeated
     #[arg(long = "userScope", value_name = "SCOPES")]
     user_scope: Vec<String>,
-    /// Refuses proof tokens that are not bound to their request; =false turns it off
+    /// Refuses proof tokens that are not bound to their request, as a new swarm does; =false turns it off
     #[arg(
         long = "requireBoundProofs",
         value_name = "BOOL",

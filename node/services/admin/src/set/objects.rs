@@ -164,7 +164,7 @@ impl Call<'_> {
         let row_key = Table::Swarms.key(template.name.as_bytes());
         let stored = self.stored(&self.service.state.local(), &row_key);
         if let Some(SetObject::Swarm(stored)) = &stored {
-            swarm::template::keep_users(&mut template, stored);
+            swarm::template::keep_missing(&mut template, stored);
         }
         if template.prefix.is_empty() {
             template.prefix = match stored {

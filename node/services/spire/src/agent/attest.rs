@@ -37,6 +37,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status, Streaming};
 use tracing::Instrument as _;
 
+use super::first_use::{self, already_attested};
 use super::{AgentService, returns};
 
 /// Time for the agent to send its first message.
@@ -79,6 +80,7 @@ pub(super) async fn start(
         messages,
         sender: sender.clone(),
         state: service.state.clone(),
+        csr: Vec::new(),
     };
     let mut run = Box::pin(async move {
         let result = attest(&service, &call, &mut agent).await;
@@ -112,6 +114,8 @@ struct AgentStream {
     messages: Streaming<api::AttestAgentRequest>,
     sender: mpsc::Sender<Result<api::AttestAgentResponse, Status>>,
     state: StateHandle,
+    /// Of the first message.
+    csr: Vec<u8>,
 }
 
 impl AgentStream {
@@ -171,7 +175,7 @@ impl Challenger for AgentStream {
 
     async fn check_first_use(&mut self, attestor: &str, id: &SpiffeId) -> Result<(), Status> {
         // A banned agent has a record too.
-        check_unknown(&self.state, id.path(), attestor).await?;
+        first_use::check(&self.state, id.path(), attestor, &self.csr).await?;
         self.state.ensure_fresh().await?;
         Ok(())
     }
@@ -193,6 +197,7 @@ async fn attest(
     };
     let params = async { AttestationParams::read(stream.first().await?) }.await;
     let mut params = params.inspect_err(|status| failed("", None, status))?;
+    stream.csr.clone_from(&params.csr);
     if params.attestor == last_svid::NAME {
         let (agent, proof) = returns::verify(service, &params.payload, &params.csr, stream)
             .await
@@ -261,10 +266,22 @@ async fn sign(
     check_id(&attestation, trust_domain)?;
     let attestor = service.attestors.named(&params.attestor);
     let is_first_use_only = attestor.is_some_and(|attestor| attestor.trusts_first_use());
-    if is_first_use_only {
-        check_unknown(&service.state, attestation.id.path(), &params.attestor).await?;
+    let path = attestation.id.path();
+    let known = match is_first_use_only {
+        true => first_use::check(&service.state, path, &params.attestor, &params.csr).await?,
+        false => None,
+    };
+    check_not_banned(&service.state, path).await?;
+    if let Some(agent) = known {
+        return Box::pin(first_use::repeat(
+            service,
+            call,
+            &attestation.id,
+            &agent,
+            &params.csr,
+        ))
+        .await;
     }
-    check_not_banned(&service.state, attestation.id.path()).await?;
     check_origin(&service.state, &attestation).await?;
     let csr = Csr::parse(&params.csr).map_err(|e| {
         Status::invalid_argument(format!("failed to parse CSR: {}", wire::csr_detail(e)))
@@ -513,7 +530,7 @@ fn verify_used_token(
 
 /// SHA-256 of the key of a request, if that key signed it. The signature matters, because the
 /// agent's SVID shows its public key and its used token to others.
-fn proven_key(csr: &Csr) -> Option<Vec<u8>> {
+pub(super) fn proven_key(csr: &Csr) -> Option<Vec<u8>> {
     csr.verify_signature().ok()?;
     Some(returns::key_of(csr))
 }
@@ -572,30 +589,6 @@ async fn check_origin(state: &StateHandle, attestation: &Attestation) -> Result<
         }
     }
     Ok(())
-}
-
-/// Trust on first use: rejects a known agent before an SVID is signed. The command checks again.
-/// The agent may have been evicted on another node, so the error needs a read barrier.
-async fn check_unknown(state: &StateHandle, path: &str, attestor: &str) -> Result<(), Status> {
-    let is_known = || state.local().agent(path).is_some();
-    if is_known() {
-        state.ensure_latest().await?;
-        if is_known() {
-            return Err(already_attested(attestor, path));
-        }
-    }
-    Ok(())
-}
-
-/// Logs the agent, which SPIRE's error does not name.
-fn already_attested(attestor: &str, agent_path: &str) -> Status {
-    tracing::warn!(
-        agent_path,
-        "the agent has attested before; `chancery agent evict` lets it attest again"
-    );
-    Status::permission_denied(format!(
-        "nodeattestor({attestor}): attestation data has already been used to attest an agent"
-    ))
 }
 
 /// Has no typed detail, because an agent that attests has no identity to drop.

@@ -13,6 +13,8 @@ use chancery_raft_store::directory::Basis;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
+use crate::watch::AdminPaths;
+
 /// Size of the cache: enough for 2,000 agents with 100 entries, or 10,000 with 20.
 const CACHE_BYTES_MAX: u64 = 64 << 20;
 /// Expected number of agents per node, for the initial allocation. More are possible.
@@ -24,6 +26,7 @@ pub(super) struct ResponseCache(Cache<String, Arc<CachedResponse>, Size>);
 struct CachedResponse {
     basis: Basis,
     mask: Option<EntryMask>,
+    admins: AdminPaths,
     entries: Bytes,
 }
 
@@ -51,9 +54,12 @@ impl ResponseCache {
         directory: &Directory,
         path: &str,
         mask: Option<EntryMask>,
+        admins: &AdminPaths,
     ) -> Option<SyncAuthorizedEntriesResponse> {
         let response = self.0.get(path)?;
-        let holds = response.mask == mask && directory.still_holds(&response.basis);
+        let holds = response.mask == mask
+            && response.admins == *admins
+            && directory.still_holds(&response.basis);
         holds.then(|| SyncAuthorizedEntriesResponse {
             encoded_entries: response.entries.clone(),
             ..Default::default()
@@ -65,12 +71,14 @@ impl ResponseCache {
         &self,
         path: &str,
         mask: Option<EntryMask>,
+        admins: AdminPaths,
         basis: Basis,
         response: &SyncAuthorizedEntriesResponse,
     ) {
         let response = CachedResponse {
             basis,
             mask,
+            admins,
             // Copied, because the buffer of the response has unused capacity.
             entries: Bytes::copy_from_slice(&response.encoded_entries),
         };
@@ -81,6 +89,7 @@ impl ResponseCache {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use chancery_identity::id::SpiffeId;
     use chancery_raft_store::model::Entry;
     use chancery_raft_store::view::Table;
     use prost::Message as _;
@@ -116,11 +125,15 @@ mod tests {
             revision_number: true,
             ..EntryMask::default()
         });
-        cache.insert(AGENT, mask, basis, &response);
-        assert_eq!(cache.get(&directory, AGENT, mask), Some(response));
-        assert_eq!(cache.get(&directory, AGENT, None), None);
-        assert_eq!(cache.get(&directory, "/spire/agent/b", mask), None);
+        let admins = AdminPaths::default();
+        cache.insert(AGENT, mask, admins.clone(), basis, &response);
+        assert_eq!(cache.get(&directory, AGENT, mask, &admins), Some(response));
+        assert_eq!(cache.get(&directory, AGENT, None, &admins), None);
+        assert_eq!(cache.get(&directory, "/spire/agent/b", mask, &admins), None);
+        let boss = SpiffeId::parse("spiffe://example.org/boss").unwrap();
+        let reloaded = AdminPaths::new(&boss.trust_domain(), &[boss]);
+        assert_eq!(cache.get(&directory, AGENT, mask, &reloaded), None);
         register(&mut directory, 2);
-        assert_eq!(cache.get(&directory, AGENT, mask), None);
+        assert_eq!(cache.get(&directory, AGENT, mask, &admins), None);
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::lock::v1::RefusedIds as RefusedIdsMessage;
 use chancery_api::chancery::watch::v1 as api;
+use chancery_attest::signed_here::own_authorities;
 use chancery_client::bundle_change::BundleVersion;
 use chancery_client::locks;
 use chancery_common_services::page::{self, PAGE_BYTES_MAX};
@@ -12,9 +13,10 @@ use chancery_identity::bundle::X509Authority;
 use chancery_identity::id::TrustDomain;
 use chancery_identity::locks::RefusedIds;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::{Entry, FederatedBundle};
+use chancery_raft_store::model::{Authority, AuthorityKind, Entry, FederatedBundle};
 use prost::Message;
 
+use super::AdminPaths;
 use crate::bundle::convert as bundles;
 use crate::bundle::own::OwnBundle;
 use crate::entry::convert as entries;
@@ -61,14 +63,22 @@ pub(super) struct AgentState {
     /// `None` for an agent that knows no locks.
     refused: Option<Arc<RefusedIds>>,
     duties: api::Duties,
+    /// Those of [`api::ClusterCas`].
+    authorities: Vec<Arc<Authority>>,
 }
 
 impl AgentState {
     /// What the agent with this path should have according to the state at `feed_index`.
     /// [`Self::with_bundle`] adds the cluster's own bundle, [`Self::with_renewal_window`] the time
     /// for renewals.
-    pub(super) fn of(directory: &Directory, feed_index: u64, agent_path: &str) -> Self {
-        let entries = directory.served_entries(agent_path);
+    pub(super) fn of(
+        directory: &Directory,
+        feed_index: u64,
+        agent_path: &str,
+        admins: &AdminPaths,
+    ) -> Self {
+        let mut entries = directory.served_entries(agent_path);
+        admins.mark(&mut entries);
         let mut names: Vec<_> = entries.iter().flat_map(|e| &e.federates_with).collect();
         names.sort_unstable();
         names.dedup();
@@ -90,6 +100,10 @@ impl AgentState {
                         && agent.pending.iter().any(|svid| svid.unrecorded().is_some())
                 }),
             },
+            authorities: match is_below_upstream(directory) {
+                true => own_authorities(directory),
+                false => Vec::new(),
+            },
             renewal_seconds: 0,
             feed_index,
             federated,
@@ -107,6 +121,7 @@ impl AgentState {
 
     pub(super) fn without_bundles(mut self) -> Self {
         (self.own, self.federated) = (None, Vec::new());
+        self.authorities.clear();
         self
     }
 
@@ -123,6 +138,18 @@ impl AgentState {
     /// Sequence number of the cluster's own bundle, if the agent receives that.
     pub(super) fn bundle_sequence(&self) -> Option<u64> {
         Some(self.own.as_ref()?.version.message().sequence_number)
+    }
+
+    fn cas(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.authorities.iter().map(|own| &own.certificate)
+    }
+
+    /// `None` if there is no difference. An agent that receives everything starts without CAs.
+    fn cas_since(&self, before: Option<&Self>) -> Option<api::ClusterCas> {
+        let is_same = self.cas().eq(before.into_iter().flat_map(Self::cas));
+        (!is_same).then(|| api::ClusterCas {
+            certificates: self.cas().cloned().collect(),
+        })
     }
 
     /// Digest of everything but the index.
@@ -153,6 +180,9 @@ impl AgentState {
             field(own.version.digest());
         }
         field(&self.duties.encode_to_vec());
+        for ca in self.cas() {
+            field(ca);
+        }
         field(b"nodes");
         for node in &self.nodes {
             field(node.as_bytes());
@@ -232,6 +262,7 @@ impl AgentState {
             duties: Some(self.duties)
                 .filter(|_| before.is_none_or(|before| before.duties != self.duties)),
             refused_ids: self.refused_since(before),
+            cluster_cas: self.cas_since(before),
             ..self.bundles_since(before, form, now)
         };
         if before.is_none_or(|before| before.nodes != self.nodes) {
@@ -258,6 +289,13 @@ impl AgentState {
         }
         parts
     }
+}
+
+/// Whether an upstream CA has signed one of the cluster's X.509 authorities.
+pub(super) fn is_below_upstream(directory: &Directory) -> bool {
+    directory
+        .authorities_of(AuthorityKind::X509)
+        .any(|authority| authority.has_upstream_root())
 }
 
 /// Splits entries into messages of limited size; returns at least one.
@@ -328,6 +366,7 @@ mod tests {
             renewal_seconds: 0,
             own: None,
             duties: Default::default(),
+            authorities: Vec::new(),
         }
         .with_renewal_window(Duration::from_millis(7_900))
     }
@@ -365,6 +404,24 @@ mod tests {
         let update = new.bundles_since(Some(&old), BundleForm::Whole, 0);
         assert_eq!(update.bundles[0].jwt_authorities.len(), 3);
         assert!(update.bundle_changes.is_empty());
+    }
+
+    #[test]
+    fn updates_since_has_the_cas_only_if_they_have_changed() {
+        let with = |der: u8, expires_at| AgentState {
+            authorities: vec![Arc::new(Authority {
+                certificate: vec![der],
+                expires_at,
+                ..Authority::default()
+            })],
+            ..state(Vec::new())
+        };
+        let sent = |new: &AgentState, old| updates(new, old).remove(0).cluster_cas.unwrap();
+        let (first, next) = (with(1, 0), with(2, 0));
+        assert_eq!(sent(&first, None).certificates, [[1]]);
+        assert!(updates(&with(1, 9), Some(&first)).is_empty());
+        assert_eq!(sent(&next, Some(&first)).certificates, [[2]]);
+        assert_ne!(first.digest(), next.digest());
     }
 
     #[test]

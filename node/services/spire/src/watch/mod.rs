@@ -12,6 +12,7 @@
 //! has returned; the agent opens the next one at any node. A stream never ends with a denial: the
 //! gate returns that when the agent opens the next stream.
 
+mod admin_ids;
 mod agent_state;
 mod wait_agents;
 mod watchers;
@@ -38,6 +39,7 @@ use chancery_transport::Leaving;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
+pub use self::admin_ids::AdminPaths;
 use self::agent_state::{AgentState, BundleForm};
 pub use self::wait_agents::{AgentsKnown, agents_with_ids};
 pub(super) use self::wait_agents::{requested_wait, wait_for_agents};
@@ -59,6 +61,8 @@ pub(crate) struct WatchService {
     pub(crate) watches: Watches,
     pub(crate) own_bundle: OwnBundleCache,
     pub(crate) rebalance: Rebalance,
+    /// `agents.return_within` in seconds.
+    pub(crate) return_within: u32,
 }
 
 impl WatchService {
@@ -126,6 +130,10 @@ impl Watch for WatchService {
             )
         })?;
         let reporting = self.ledger.reporting(&agent_path);
+        let own_window = state
+            .local()
+            .agent(&agent_path)
+            .and_then(|agent| agent.return_within);
         let subscription = Subscription {
             stream,
             reporting,
@@ -151,6 +159,7 @@ impl Watch for WatchService {
         let cluster = KnownCluster {
             first_id: first_id.unwrap_or_default(),
             external_address: state.external_address(),
+            return_within: Some(own_window.unwrap_or(0).max(self.return_within)),
         };
         cluster.write(response.metadata_mut());
         Ok(response)
@@ -221,8 +230,14 @@ impl Subscription {
     /// Reads what the agent should have now, and queues the difference in `parts`.
     async fn refresh(&mut self) -> Result<(), Status> {
         let registry = self.service.state.registry();
+        let admins = self.service.watches.admin_paths();
         let read = self.authorization.read(|directory| {
-            AgentState::of(directory, registry.applied_index(), &self.agent_path)
+            AgentState::of(
+                directory,
+                registry.applied_index(),
+                &self.agent_path,
+                &admins,
+            )
         });
         let now = read.await.map_err(|_| {
             Status::unavailable("the agent's authorization has changed; open a new stream")

@@ -16,8 +16,11 @@ use chancery_raft_store::{Change, ChangeKind, Directory};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{Notify, watch};
 
-use chancery_base::environment;
+use chancery_base::{environment, lock};
 use chancery_cluster::state_handle::StateHandle;
+
+use super::AdminPaths;
+use super::agent_state::is_below_upstream;
 
 /// Streams per agent. An agent needs one; if it opens more than this, the oldest is closed.
 const STREAMS_MAX: usize = 3;
@@ -82,18 +85,33 @@ pub struct Watches {
     state: StateHandle,
     streams: Arc<Mutex<Streams>>,
     contacts: Contacts,
+    admin_paths: Arc<Mutex<AdminPaths>>,
 }
 
 impl Watches {
     /// Follows the change feed on the current runtime.
-    pub fn start(state: StateHandle, contacts: Contacts) -> Self {
+    pub fn start(state: StateHandle, contacts: Contacts, admin_paths: AdminPaths) -> Self {
         let watches = Self {
             state,
             streams: Arc::default(),
             contacts,
+            admin_paths: Arc::new(Mutex::new(admin_paths)),
         };
         tokio::spawn(watches.clone().run());
         watches
+    }
+
+    /// Sends the effect of reloaded `admin_ids` to the agents.
+    pub fn set_admin_paths(&self, paths: &AdminPaths) {
+        let before = std::mem::replace(&mut *lock(&self.admin_paths), paths.clone());
+        self.wake(&FeedChanges {
+            for_all: before != *paths,
+            ..FeedChanges::default()
+        });
+    }
+
+    pub(crate) fn admin_paths(&self) -> AdminPaths {
+        lock(&self.admin_paths).clone()
     }
 
     pub(crate) fn contacts(&self) -> &Contacts {
@@ -162,6 +180,8 @@ impl Watches {
                     Err(TryRecvError::Empty | TryRecvError::Closed) => break,
                 }
             }
+            // Below an upstream CA, the trust bundle does not change with the cluster's own CAs.
+            changes.for_all |= changes.has_authorities && is_below_upstream(&self.state.local());
             if changes.is_any() {
                 self.wake(&changes);
             }
@@ -271,6 +291,8 @@ impl Drop for OpenStream {
 struct FeedChanges {
     /// All agents are affected.
     for_all: bool,
+    /// The cluster's authorities have changed, or which of them count as stolen.
+    has_authorities: bool,
     /// Paths of changed agents.
     agents: BTreeSet<String>,
     /// IDs of created and updated entries.
@@ -306,8 +328,8 @@ impl FeedChanges {
             | ChangeKind::StateReplaced => self.for_all = true,
             ChangeKind::AuthoritySet(_)
             | ChangeKind::AuthorityRemoved(_)
-            | ChangeKind::RotationChanged
-            | ChangeKind::IssuanceModeSet
+            | ChangeKind::RotationChanged => self.has_authorities = true,
+            ChangeKind::IssuanceModeSet
             | ChangeKind::AuthorityScopeSet
             | ChangeKind::IntentChanged(_)
             | ChangeKind::DownstreamCaSet(_)

@@ -28,7 +28,7 @@ impl Exchange for MinterService {
             id: id.to_string(),
             method: "POST /token".to_owned(),
             address: from.map(|from| from.to_string()).unwrap_or_default(),
-            principal: None,
+            ..Actor::default()
         };
         let caller = Principal::Agent(Box::new(grant.member.clone()));
         let signing = self.signer.begin(&actor).await?;

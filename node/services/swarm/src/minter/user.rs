@@ -1,7 +1,6 @@
 //! The user's token in a call of `Mint`.
 
 use chancery_api::chancery::swarm::v1 as api;
-use chancery_identity::swarm::user_segment;
 use chancery_raft_store::model::LockKind;
 use chancery_raft_store::{Actor, Directory};
 use chancery_sign_in::{UserToken, VerifyError, Wanted};
@@ -55,7 +54,7 @@ impl MinterService {
             Ok(token) => {
                 self.decide(actor, &request.swarm, |directory, swarm| {
                     self.check_not_locked(directory, &wanted, &token.user.sub)?;
-                    let path = format!("{}/{}", swarm.prefix, user_segment(&swarm.prefix, &token.user.sub));
+                    let path = format!("{}/{}", swarm.prefix, swarm.user_segment(&token.user.sub));
                     match directory.swarms().quota(&swarm.name) {
                         Some(quota) if quota.refuses_token(&path, token.issued_at) => Err(Status::permission_denied(
                             "the user's token is revoked: it was issued before a revocation of the user",
