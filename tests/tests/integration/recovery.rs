@@ -224,7 +224,7 @@ async fn verbs_of_a_stopped_node_expand_variables_and_read_standard_input() -> a
     let folder = cluster.dir();
     let config = format!(
         "trust_domain = 'example.org'\ndata_dir = '{}/${{POD_NAME}}'\napi.address = '127.0.0.1:1'\n\
-         peer = {{ address = '127.0.0.1:2', advertise = '${{POD_NAME}}.members:2' }}\n",
+         peer = {{ address = '127.0.0.1:2', advertise = '${{POD_NAME}}.members:2' }}\nkeys.backend = 'memory'\n",
         folder.display()
     );
     fs::write(folder.join("pod.toml"), config)?;
