@@ -666,7 +666,7 @@ async fn backup_restore_file_from_before_the_audit_log_receives_a_later_lock() -
     for sample in [&LEVEL_6, &LEVEL_10] {
         let opened = Opened::unpack(sample)?;
         let (mut server, _) = opened.serve().await?;
-        opened.cli(&["lock", "-spiffeID", LOCKED, "-reason", "stolen"])?;
+        opened.cli(&["lock", "-unknown", "-spiffeID", LOCKED, "-reason", "stolen"])?;
         // A server signs its log when it stops.
         kill_process(Pid::from_child(&server.0), Signal::TERM)?;
         server.0.wait()?;

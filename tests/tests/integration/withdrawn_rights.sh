@@ -205,7 +205,7 @@ replayed_in_order() {
     save_with_audit_key
     at 1 department resume shop
     at 1 department suspend pay
-    for name in lifted again; do at 1 unlock -unknown -spiffeID "$S/$name"; done
+    for name in lifted again; do at 1 unlock -spiffeID "$S/$name"; done
     at 1 lock -unknown -spiffeID "$S/again" -reason second -for 1h
     at 1 rekey -spiffeID "$S/web"
     stop web-1
@@ -226,7 +226,7 @@ replayed_in_order() {
     eventually prints 'restore_replayed.*suspended pay' at 1 audit search -log admin -output json
 
     # The backup has no key of the restored cluster.
-    at 1 unlock -unknown -spiffeID "$S/again"
+    at 1 unlock -spiffeID "$S/again"
     at 1 lock -unknown -spiffeID "$S/newer" -reason test
     restore
     diff locks <(list_locks)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_api::chancery::lock::v1 as api;
-use chancery_api::chancery::swarm::v1::Revocation;
+use chancery_api::chancery::swarm::v1::{ListIdentitiesRequest, Revocation};
 use chancery_audit::events;
 use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
@@ -41,7 +41,14 @@ impl LocksService {
         let swarms = swarms_with_users(&self.state.local());
         effect.swarms.clear();
         for swarm in swarms {
-            if let Some(user) = User::of(&settings, &swarm, &lock.target)
+            let user = User::of(&settings, &swarm, &lock.target);
+            // Most users of swarms never sign in here.
+            if let Some(user) = user.as_ref().filter(|_| !effect.unknown_targets.is_empty())
+                && self.may_have_agents(user).await
+            {
+                effect.unknown_targets.clear();
+            }
+            if let Some(user) = user
                 // The leader retries after a failure, and reports its cause.
                 && (call.dry_run || user.revoke(&self.state, call.actor).await.is_ok())
             {
@@ -54,6 +61,21 @@ impl LocksService {
         }
         effect.revoked_swarms.truncate(IDS_MAX);
         effect.swarms.truncate(IDS_MAX);
+    }
+
+    async fn may_have_agents(&self, user: &User<'_>) -> bool {
+        let mut request = ListIdentitiesRequest {
+            swarm: user.swarm.name.clone(),
+            ..Default::default()
+        };
+        loop {
+            let page = self.swarms.list(user.swarm, &request).await;
+            let is_listed = page.identities.iter().any(|one| one.user == user.name);
+            if is_listed || page.next_page_token.is_empty() {
+                return is_listed || !page.incomplete_nodes.is_empty();
+            }
+            request.page_token = page.next_page_token;
+        }
     }
 }
 
