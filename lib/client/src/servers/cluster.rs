@@ -33,7 +33,7 @@ pub struct KnownCluster {
     pub first_id: String,
     /// Its `api.external_address`.
     pub external_address: Option<String>,
-    /// Its `agents.return_within` in seconds, or the window of this agent if that has its own.
+    /// Its `agents.return_within` in seconds, or this agent's own window if that is longer.
     pub return_within: Option<u32>,
 }
 
