@@ -28,8 +28,6 @@ pub(crate) struct Item {
     pub(crate) lines: Vec<(&'static str, u32)>,
     /// Line, field and message.
     pub(crate) problems: Vec<(u32, String, String)>,
-    /// The same for what is valid, but does not mean what it says.
-    pub(crate) warnings: Vec<(u32, &'static str, &'static str)>,
     /// Size of its values.
     pub(crate) bytes: usize,
     /// Bytes that were allocated to read it, also for invalid values.
@@ -49,11 +47,7 @@ impl Item {
                 Some(field) => item.read_field(field, pair, each),
                 None if is_named(&pair.key, FOR_EACH) => {
                     if std::mem::replace(&mut has_for_each, true) {
-                        item.warnings.push((
-                            pair.line,
-                            FOR_EACH,
-                            "it is there twice, and only the first one applies",
-                        ));
+                        item.problem(pair.line, FOR_EACH, "it is there twice");
                     }
                 }
                 None => {
@@ -108,11 +102,11 @@ impl Item {
             Ok(Value::Number(0))
                 if matches!(field.shape, Shape::Count) || field.name == "max_ttl" =>
             {
-                self.warnings.push((
+                self.problem(
                     pair.line,
                     field.name,
-                    "0 stands for the default, not for none; the lowest limit is 1",
-                ));
+                    "the lowest limit is 1; for the default, leave the field out",
+                );
             }
             Ok(value) => self.values.set(field.name, value),
             Err(message) => self.problem(pair.value.line, field.name, message),

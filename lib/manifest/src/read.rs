@@ -35,8 +35,6 @@ pub struct Manifest {
     pub sets: BTreeMap<String, DeclaredSet>,
     /// The first thousand, by file and line.
     pub problems: Vec<Problem>,
-    /// Values that are valid, but do not mean what they say; the first thousand.
-    pub warnings: BTreeSet<Problem>,
 }
 
 /// A set.
@@ -366,17 +364,6 @@ impl<'a> Reader<'a> {
 
     fn declared(&mut self, kind: Kind, line: u32, item: Item) -> Option<Declared> {
         let (name, mut problems) = (item.values.name(kind), item.problems);
-        for (line, field, message) in item.warnings {
-            if self.manifest.warnings.len() < PROBLEMS_MAX {
-                let (place, subject) = (self.place(line), kind_name(kind).to_owned());
-                self.manifest.warnings.insert(Problem {
-                    place,
-                    subject,
-                    field: field.to_owned(),
-                    message: message.to_owned(),
-                });
-            }
-        }
         let line_of = |field| {
             item.lines
                 .iter()

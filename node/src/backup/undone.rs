@@ -290,9 +290,9 @@ fn lock(target: &str, lock: &Value) -> Option<String> {
         ),
     };
     Some(match lock["kind"].as_str()? {
-        "rekey" => format!("rekey -spiffeID {target}"),
-        "id" => format!("lock -spiffeID {target} -reason {reason}{time}"),
-        "person" => format!("lock -person {target} -reason {reason}{time}"),
+        "rekey" => format!("rekey -spiffeID {target} -unknown"),
+        "id" => format!("lock -spiffeID {target} -reason {reason}{time} -unknown"),
+        "person" => format!("lock -person {target} -reason {reason}{time} -unknown"),
         "host" => format!("lock -host {target} -reason {reason}{time}"),
         _ => return None,
     })

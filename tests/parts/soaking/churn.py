@@ -60,7 +60,7 @@ class Administrator(Client):
         if previous:
             node.call("entry delete -entryID", previous)
         node.call(f"swarm mint {swarm} -task task-{number} -count 20")
-        node.call(f"swarm revoke {swarm} -task task-{number}")
+        node.call(f"swarm revoke {swarm} -unknown -task task-{number}")
         node.call(f"lock -unknown -spiffeID {DOMAIN}/locked/{swarm}/{number} -reason soak -for 1m")
         node.call(f"invite host invited-{number} -ttl 1m")
         node.call("cluster status")

@@ -35,6 +35,9 @@ nothing_changed() {
     as_spire entry delete -file misnamed
     echo '{"ids": ["web"]}' >unknown
     refuses 'has no entries' at 1 entry create -data unknown
+    echo '{"entries": [{"spiffe_id": "'$S'/a", "parent_id": "'$S'/b", "selectors": [{"type": "a", "value": "b"}], "expiry": 1}]}' >mistyped
+    refuses 'use "entryExpiry"' at 1 entry create -data mistyped
+    as_spire entry create -data mistyped
     refuses federationRelationships at 1 federation create -data misnamed
     refuses 'not found' at 1 entry delete -file unknown -output json
     as_spire entry delete -file unknown -output json
@@ -47,6 +50,8 @@ nothing_changed() {
     done
     at 1 hsm keys
     at 1 swarm mint bots -task still-works
+    refuses 'add -unknown' at 1 swarm revoke bots -task stil-works
+    at 1 swarm revoke bots -task still-works
 }
 
 "$1"

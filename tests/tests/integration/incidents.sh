@@ -250,9 +250,9 @@ stored_revocations() {
         eventually at 1 swarm mint s -task "$task" -kind jwt -audience db -output json
         grep -o 'eyJ[^"]*' last >"$task"
     done
-    at 1 swarm revoke s -task withdrawn
+    at 1 swarm revoke s -unknown -task withdrawn
     at 1 swarm unrevoke s -task withdrawn
-    at 1 swarm revoke s -task revoked
+    at 1 swarm revoke s -unknown -task revoked
     eventually grep -q s/revoked "$file"
 
     crash 2; crash 3; crash web-1

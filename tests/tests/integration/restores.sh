@@ -43,7 +43,7 @@ withdrawals() {
     stop old
     at 1 agent evict -spiffeID old
     at 1 role unbind administrator -spiffeID "$S/deployer" -all
-    at 1 swarm revoke research -task rogue
+    at 1 swarm revoke research -unknown -task rogue
     at 1 swarm update research -audience db
     at 1 department update shop -dnsSuffix till.shop.test
     at 1 department delete gone

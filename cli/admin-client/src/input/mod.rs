@@ -138,6 +138,17 @@ impl UnknownFields {
     }
 }
 
+/// Reports the flaws of a data file that SPIRE would ignore, such as unknown fields.
+///
+/// # Errors
+/// There are some, unless the program has SPIRE's name.
+pub fn refuse_or_warn(flaws: &[String], host: &mut Host<'_>) -> Result<(), CliError> {
+    match flaws.is_empty() || host.is_spire_server {
+        true => warn(flaws, host),
+        false => Err(CliError::Message(flaws.join("; "))),
+    }
+}
+
 /// Asks a question on standard error, and reads one line. Anything but yes is no.
 ///
 /// # Errors

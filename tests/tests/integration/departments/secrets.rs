@@ -117,7 +117,7 @@ async fn swarm_revoke_at_limit_of_department_works_for_others() -> anyhow::Resul
     own.refused("swarm revoke a.bots -task more", "department a has")?;
     own.refused("swarm create a.more -kind x509", "department a has")?;
     cluster.condition(node, "revocation_limit_reached").await?;
-    other.ok("swarm revoke b.bots -task more")?;
-    cluster.ok("swarm revoke a.bots -task more")?;
+    other.ok("swarm revoke b.bots -unknown -task more")?;
+    cluster.ok("swarm revoke a.bots -unknown -task more")?;
     own.ok("swarm revoke a.bots -all -yes").map(drop)
 }

@@ -341,17 +341,22 @@ fn plan_offline_warns_of_slips_and_refuses_a_broken_link() -> anyhow::Result<()>
             "two selectors in one",
         ),
         (format!("{entry} k9s:ns:prod"), "selector type \"k9s\""),
+    ] {
+        std::fs::write(folder.join("t.yaml"), format!("set: t\n{objects}\n"))?;
+        laptop.says(&plan, warning)?;
+    }
+    for (objects, error) in [
         (
             format!("{entry} k8s:ns:a\n  for_each: [a]\n  for_each: [b]"),
             "for_each: it is there twice",
         ),
         (
             "departments: [{name: a, max_agents: 0}]".to_owned(),
-            "max_agents: 0 stands for the default",
+            "max_agents: the lowest limit is 1",
         ),
     ] {
         std::fs::write(folder.join("t.yaml"), format!("set: t\n{objects}\n"))?;
-        laptop.says(&plan, warning)?;
+        laptop.refused(&plan, error)?;
     }
     std::os::unix::fs::symlink("missing", folder.join("team"))?;
     laptop.refused(&plan, "broken link").map(drop)

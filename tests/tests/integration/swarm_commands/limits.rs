@@ -122,8 +122,8 @@ fn swarm_revoke_minter_lasts_as_long_as_its_agents() -> anyhow::Result<()> {
         "swarm create research -lifetime 24h -minter {boss}"
     ))?;
     server.run("swarm mint research -task t -kind wit")?;
-    ensure!(server.revoked_for("swarm revoke bosses -task other")? < 200);
-    ensure!(server.revoked_for("swarm revoke bosses -task t")? > 23 * 3_600);
+    ensure!(server.revoked_for("swarm revoke bosses -unknown -task other")? < 200);
+    ensure!(server.revoked_for("swarm revoke bosses -unknown -task t")? > 23 * 3_600);
     Ok(())
 }
 
@@ -147,7 +147,7 @@ async fn swarm_revoke_after_a_restore_covers_identities_of_lost_templates() -> a
     ensure!(restore.status.success(), "{}", text(&restore));
     server.0.restart("all", &[])?;
     for line in [
-        "swarm revoke research -task t",
+        "swarm revoke research -task t -unknown",
         "swarm delete research -yes",
     ] {
         ensure!(now() + server.revoked_for(line)? > ends_at, "{line}");

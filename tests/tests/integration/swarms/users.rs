@@ -220,7 +220,7 @@ async fn swarm_revoke_user_ends_its_agents_in_all_tasks_and_swarms() -> anyhow::
         Code::PermissionDenied,
         "issued before a revocation of the user",
     )?;
-    ensure!(cli("swarm revoke s -user alicia")?.contains("no node lists a live identity"));
+    ensure!(cli("swarm revoke s -user alicia -unknown")?.contains("Revoked all agents"));
     cli("swarm unrevoke s -user alice")?;
     ensure!(active()? == [true, true, true, true, false]);
     client.clone().revoke(revoke_task("t")).await?;

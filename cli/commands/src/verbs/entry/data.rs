@@ -2,7 +2,7 @@
 //!
 //! The format is Go's JSON of SPIRE's own struct, not protobuf's mapping: names in snake case
 //! except `entryExpiry`, IDs as text, numbers as numbers. As in Go, the case of names does not
-//! matter, null means absent, and unknown fields have no effect; they cause a warning.
+//! matter, null means absent, and unknown fields are an error, or a warning under SPIRE's name.
 //!
 //! Entries may also have protobuf's format, as `entry show -output json` prints them: IDs as objects,
 //! 64-bit numbers as text, and the names `id` and `expires_at`.
@@ -134,15 +134,7 @@ pub(super) fn entries(path: &str, host: &mut Host<'_>) -> Result<Spool<Entry>, C
     let entries = input::stream(path, host, |reader, bar| {
         parse_entries(reader, path, &folder, bar, &mut warnings)
     });
-    // Without entries, the only warning is that their list is missing.
-    if let (Ok(0), [problem], false) = (
-        entries.as_ref().map(Spool::count),
-        &warnings[..],
-        host.is_spire_server,
-    ) {
-        return Err(CliError::Message(problem.clone()));
-    }
-    input::warn(&warnings, host)?;
+    input::refuse_or_warn(&warnings, host)?;
     let entries = entries?;
     entries.warn(host)?;
     Ok(entries)

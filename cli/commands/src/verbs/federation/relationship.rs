@@ -114,15 +114,7 @@ impl Fields {
     ) -> Result<Vec<FederationRelationship>, CliError> {
         let mut warnings = Vec::new();
         let relationships = self.read(host, &mut warnings);
-        // Without relationships, the only warning is that they are missing.
-        if let (Ok([]), [problem], false) = (
-            relationships.as_deref(),
-            &warnings[..],
-            host.is_spire_server,
-        ) {
-            return Err(CliError::Message(problem.clone()));
-        }
-        input::warn(&warnings, host)?;
+        input::refuse_or_warn(&warnings, host)?;
         relationships
     }
 

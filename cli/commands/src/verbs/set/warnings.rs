@@ -14,7 +14,7 @@ use crate::verbs::entry::SelectorWarnings;
 
 /// For all objects, without a cluster.
 pub(super) fn of_files(manifest: &Manifest, host: &mut Host<'_>) -> Result<(), CliError> {
-    let mut warnings = Warnings::new(manifest);
+    let mut warnings = Warnings::default();
     for set in manifest.sets.values() {
         warnings.check(set, set.objects.iter(), host.now_unix_s);
     }
@@ -22,12 +22,8 @@ pub(super) fn of_files(manifest: &Manifest, host: &mut Host<'_>) -> Result<(), C
 }
 
 /// For new and changed objects, with the warnings of the server.
-pub(super) fn of_plans(
-    manifest: &Manifest,
-    plans: &[SetPlan<'_>],
-    host: &mut Host<'_>,
-) -> Result<(), CliError> {
-    let mut warnings = Warnings::new(manifest);
+pub(super) fn of_plans(plans: &[SetPlan<'_>], host: &mut Host<'_>) -> Result<(), CliError> {
+    let mut warnings = Warnings::default();
     for plan in plans.iter().filter(|plan| !plan.changes.is_empty()) {
         let changed = plan.changes.iter().filter(|change| change.wanted.is_some());
         warnings.check(
@@ -58,15 +54,6 @@ struct Warnings {
 }
 
 impl Warnings {
-    fn new(manifest: &Manifest) -> Self {
-        let mut warnings = Self::default();
-        manifest
-            .warnings
-            .iter()
-            .for_each(|warning| warnings.shown.add(warning.to_string()));
-        warnings
-    }
-
     fn check<'m>(
         &mut self,
         set: &DeclaredSet,

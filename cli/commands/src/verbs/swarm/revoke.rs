@@ -51,6 +51,9 @@ pub(crate) struct Revoke {
     /// With -all: revokes the swarm; without -yes the command only prints what it would do
     #[arg(long)]
     yes: bool,
+    /// Succeeds even if the task or user has no live AI agent
+    #[arg(long)]
+    unknown: bool,
     /// Reason for the audit log
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -99,8 +102,8 @@ impl Revoke {
         };
         print(session, &revoked, &done)?;
         match &self.task {
-            Some(task) if revoked.unreachable_nodes.is_empty() => {
-                self.warn_if_empty(session, &mut client, task).await
+            Some(task) if !self.unknown && revoked.unreachable_nodes.is_empty() => {
+                self.fail_if_empty(session, &mut client, task).await
             }
             _ => Ok(()),
         }
@@ -111,7 +114,7 @@ impl Revoke {
         let mut client = client(session).await?;
         let (mut result, mut missed) = (Ok(()), Vec::new());
         let (named, others) = self.swarms_of_users(session, &mut client).await?;
-        let mut is_found = false;
+        let (mut is_found, mut is_listed) = (false, false);
         for swarm in named.iter().chain(&others).cloned() {
             // A swarm whose provider was removed may still have agents of the user.
             if others.contains(&swarm) && !lists_user(session, swarm.clone(), user).await {
@@ -148,8 +151,9 @@ impl Revoke {
                 printable(&swarm)
             );
             print_as(session, &revoked, done)?;
-            if !lists_user(session, swarm.clone(), user).await {
-                missed.push(swarm);
+            match lists_user(session, swarm.clone(), user).await {
+                true => is_listed = true,
+                false => missed.push(swarm),
             }
         }
         if !is_found {
@@ -157,7 +161,12 @@ impl Revoke {
                 "no swarm has such an identity provider; see `chancery swarm show`".to_owned(),
             ));
         }
-        if !missed.is_empty() {
+        if result.is_ok() && !is_listed && !self.unknown {
+            return Err(nobody(&format!(
+                "user {user:?} (at Entra ID the sub claim differs for each audience, so set -userClaim oid)"
+            )));
+        }
+        if is_listed && !missed.is_empty() {
             session.err(&format!(
                 "warning: no node lists a live identity of user {user:?} in swarm {}; check the user's name there with `chancery swarm tree`. At \
                  Entra ID the sub claim differs for each audience, so set -userClaim oid\n", printable(&missed.join(", "))
@@ -205,7 +214,7 @@ impl Revoke {
     }
 
     /// The server revokes any task, also one whose name is mistyped.
-    async fn warn_if_empty(
+    async fn fail_if_empty(
         &self,
         session: &mut Session<'_, '_>,
         client: &mut SwarmsClient<Channel>,
@@ -218,9 +227,7 @@ impl Revoke {
             page_size: 1,
         }));
         match session.call(call).await {
-            Ok(page) if page.identities.is_empty() => session.err(&format!(
-                "warning: no node lists a live identity of task {task:?}. A restarted node lists none from before, so check its name with `chancery swarm tree`\n"
-            )),
+            Ok(page) if page.identities.is_empty() => Err(nobody(&format!("task {task:?}"))),
             // The revocation has succeeded, even if this call fails.
             _ => Ok(()),
         }
@@ -239,6 +246,13 @@ impl Delete {
         let revoked = session.call(call).await?;
         print(session, &revoked, &done)
     }
+}
+
+fn nobody(whom: &str) -> CliError {
+    CliError::Message(format!(
+        "no node lists a live identity of {whom}, so this may have stopped nobody. It is revoked all the same. Check the name \
+         with `chancery swarm tree`; a restarted node lists none from before. If the name is right, add -unknown"
+    ))
 }
 
 /// Whether a node lists an identity of this user. The revocation has succeeded, even if the call fails.
