@@ -261,6 +261,24 @@ impl<'h, 'p> Session<'h, 'p> {
         self.out(&text)
     }
 
+    /// [`Session::print`] for the result of a change, whose `pretty` finds out whether the server has refused it.
+    /// Only under SPIRE's name does JSON output leave that to the reader.
+    ///
+    /// # Errors
+    /// Those of `pretty`, and as [`Session::print`].
+    pub fn print_result(
+        &mut self,
+        full_name: &str,
+        message: &impl Message,
+        pretty: impl FnOnce() -> Result<String, CliError>,
+    ) -> Result<(), CliError> {
+        if !self.is_json() || self.host.is_spire_server {
+            return self.print(full_name, message, pretty);
+        }
+        self.out(&output::message_json(full_name, message)?)?;
+        pretty().map(drop)
+    }
+
     /// [`Session::print`] for a struct that is not a protobuf message.
     ///
     /// # Errors

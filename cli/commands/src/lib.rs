@@ -29,6 +29,7 @@ mod flags;
 mod grammar;
 mod local_verb;
 mod long_list;
+mod repeated;
 mod spool;
 mod verbs;
 mod view;
@@ -358,6 +359,13 @@ fn run(
     command.build();
     let args = flags::rewrite(&command, args);
     host.is_spire_server = args.first().is_some_and(|name| is_spire_server(name));
+
+    if let Some(flag) = repeated::target(&command, &args).filter(|_| !host.is_spire_server) {
+        let text = format!(
+            "nothing was changed, because -{flag} takes only one value; run the command once for each"
+        );
+        return report(host, Err(CliError::Message(text)));
+    }
 
     let noun_exists = args
         .get(1)

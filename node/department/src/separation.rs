@@ -55,8 +55,33 @@ pub fn check_entry(
         ));
     }
     let is_moved = stored.is_none_or(|old| old.parent_path != wanted.parent_path);
+    if is_moved || gains_right {
+        check_parent(directory, wanted)?;
+    }
     match department.filter(|_| is_moved) {
         Some(department) => check_entries_below(directory, department, wanted),
+        None => Ok(()),
+    }
+}
+
+/// Editors may have given the parent's ID to workloads, whose hosts then receive the entry too.
+fn check_parent(directory: &Directory, entry: &Entry) -> Result<(), String> {
+    let parent = &entry.parent_path;
+    let is_foreign = |owner: &&Arc<Department>| {
+        entry.admin || entry.downstream || !owner.contains(&entry.spiffe_path)
+    };
+    let Some(owner) = directory.departments().of_path(parent).filter(is_foreign) else {
+        return Ok(());
+    };
+    let others = directory
+        .entries_named(parent)
+        .filter(|other| !other.names_hosts() && other.parent_path != *parent);
+    match ids(others.map(|other| &**other)) {
+        Some(ids) => Err(format!(
+            "these entries of department {} have the ID {parent}, so their hosts would receive this entry too: {ids}; delete them, or \
+             choose another parent",
+            owner.name
+        )),
         None => Ok(()),
     }
 }

@@ -138,14 +138,25 @@ fn is_wanted_backup(object: &Object, wanted: &Wanted) -> bool {
             .is_none_or(|at| object.stored_ms / 1_000 < at)
 }
 
-/// Adds the events that follow the state of a survivor. Returns a warning if it cannot tell whether there are any.
+/// Where a state comes from, if not from the store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Base {
+    Survivor,
+    File,
+}
+
+/// Adds the events that follow such a state. Returns a warning if it cannot tell whether there are any.
 pub(super) async fn later_logs(
-    address: &Address,
+    address: &str,
     cluster_id: &str,
     index: u64,
     key: Option<&RecoveryKey>,
+    base: Base,
     logs: &mut AdminLogs,
 ) -> anyhow::Result<Option<String>> {
+    let address: &Address = &address
+        .parse()
+        .map_err(|why| anyhow::anyhow!("backup.store {why}"))?;
     let store = Store::new(address)?;
     let listed = tokio::time::timeout(LIST_LIMIT, store.list()).await;
     let mut objects = match listed
@@ -157,7 +168,8 @@ pub(super) async fn later_logs(
             let problem = format!(
                 "cannot look for later events at {address}, which needs credentials that may read it: {error:#}"
             );
-            ensure!(key.is_none(), problem);
+            // A file is the way back when the store is lost too.
+            ensure!(key.is_none() || base == Base::File, problem);
             return Ok(Some(problem));
         }
     };
@@ -167,10 +179,14 @@ pub(super) async fn later_logs(
         return Ok(None);
     };
     let key = key.filter(|key| key.id() == newest.name.key_id).with_context(|| {
+        let id = &newest.name.key_id;
+        let advice = match base {
+            Base::Survivor => format!("pass the recovery key {id} as -recoveryKeyFile (in [recovery]: recovery_key_file)"),
+            Base::File => format!("restore from that address in place of the file, with the recovery key {id}"),
+        };
         format!(
-            "nothing was changed, because {address} has events that this server lacks, such as locks. To apply them, pass the recovery \
-             key {} as -recoveryKeyFile (in [recovery]: recovery_key_file). To lose them, pass -skipReplay",
-            newest.name.key_id
+            "nothing was changed, because {address} has events that this server lacks, such as locks. To apply them, {advice}. To lose \
+             them, pass -skipReplay"
         )
     })?;
     add_logs(&store, &objects, key, index, logs).await

@@ -156,14 +156,12 @@ impl Recovery {
             .as_ref()
             .filter(|_| !options.skip_replay)
         {
-            let address = address
-                .parse()
-                .map_err(|why| anyhow::anyhow!("backup.store {why}"))?;
             problem = super::block_on(from_store::later_logs(
-                &address,
+                address,
                 &survivor.cluster.id,
                 survivor.last,
                 key,
+                from_store::Base::Survivor,
                 &mut logs,
             ))?;
         }

@@ -6,13 +6,16 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use chancery_audit::replay::Baseline;
+use chancery_backup::store::Address;
 use chancery_raft_store::epoch::begin_from_backup;
 use chancery_raft_store::model::EpochEnd;
 use chancery_server_config::Config;
 use chancery_transport::PeerKey;
 
+use super::admin_logs::AdminLogs;
 use super::checks::{Candidate, Checked, Options, Purpose};
 use super::exchange::{DataDir, failed};
+use super::from_store::{Base, later_logs};
 use super::key_files::{OpenKeys, write_private};
 use super::roots::{self, InToken};
 use super::{Backup, BackupError, Renewed, ReplayReport, beginning, input, install, new_store};
@@ -97,12 +100,36 @@ impl Backup {
             .settings
             .get("audit")
             .and_then(|audit| audit.get("directory")?.as_str());
-        let logs = [Some(scratch.path()), former.map(Path::new)]
-            .into_iter()
-            .flatten()
-            .map(Path::to_owned)
-            .collect();
-        let checked = Candidate {
+        let (mut sent, mut problem) = (AdminLogs::default(), None);
+        let is_file = !Address::is_meant(&self.name);
+        if let Some(address) = config
+            .backup
+            .store
+            .as_ref()
+            .filter(|_| is_file && !options.skip_replay && options.purpose == Purpose::Replace)
+        {
+            let (id, index) = (&survey.cluster.id, survey.applied.index);
+            problem = super::block_on(later_logs(
+                address,
+                id,
+                index,
+                self.key.as_ref(),
+                Base::File,
+                &mut sent,
+            ))?;
+        }
+        let from_store = super::temporary_folder()?;
+        sent.write(from_store.path())?;
+        let logs = [
+            Some(scratch.path()),
+            Some(from_store.path()),
+            former.map(Path::new),
+        ]
+        .into_iter()
+        .flatten()
+        .map(Path::to_owned)
+        .collect();
+        let mut checked = Candidate {
             baseline,
             facts: self.facts.clone(),
             logs,
@@ -110,6 +137,7 @@ impl Backup {
             in_token,
         }
         .check(config, options)?;
+        checked.replay.note(problem);
         Ok(Restore {
             backup: self,
             checked,

@@ -91,6 +91,8 @@ pub enum Rule {
     Namespace = 31,
     /// A custom resource gives `admin` or `downstream` only to IDs that the configuration lists.
     ResourceFlag = 32,
+    /// A workload on another host cannot have the name of a host as its ID.
+    HostName = 33,
 }
 
 impl Breach {
@@ -163,6 +165,9 @@ impl fmt::Display for Breach {
             ),
             Rule::Privileged => format!(
                 "path {value} leads to an identity with rights beyond the caller's in department {name}; ask an administrator of the cluster"
+            ),
+            Rule::HostName => format!(
+                "{value} is the name of a host, so the hosts of this entry would receive that host's identities too; choose another SPIFFE ID"
             ),
             Rule::Name => format!("the name {value} must begin with `{name}.` in department {name}"),
             Rule::TokenAlias => {

@@ -81,6 +81,12 @@ impl Entry {
                 || self.downstream && self.spiffe_path.starts_with(super::Department::SERVERS))
     }
 
+    /// Whether it gives a name to hosts, instead of an identity to their workloads.
+    pub fn names_hosts(&self) -> bool {
+        self.parent_path == crate::directory::SERVER_PATH
+            || matches!(self.selectors.as_slice(), [only] if only.kind == "spiffe_id" && only.value.ends_with(self.parent_path.as_str()))
+    }
+
     /// Whether it is the alias entry of a join token. Such an entry is deleted with the agent that
     /// attested with the token.
     pub fn is_join_token_alias(&self, trust_domain: &str) -> bool {

@@ -584,7 +584,7 @@ async fn cluster_recover_from_one_survivor_keeps_entries_and_others_rejoin() -> 
         "LOST:",
         &format!("Node {} (", nodes[0].id),
         &format!("Node {} (", nodes[1].id),
-        "nothing was changed: repeat with -yes",
+        "nothing was changed; add -yes",
     ] {
         ensure!(said.contains(part), "{part:?} is not in {said}");
     }

@@ -5,7 +5,7 @@
 . "$(dirname "$0")/scenario.sh"
 
 as_spire() { ln -sf "$BIN/chancery" spire-server; ./spire-server "$@" -socketPath "$PWD/1/admin.sock"; }
-federate() { at 1 federation create -trustDomain other.org -bundleEndpointProfile https_web -bundleEndpointURL "https://127.0.0.1:$PORT"; }
+federate() { at 1 federation create -trustDomain other.org -bundleEndpointProfile https_web -bundleEndpointURL "https://127.0.0.1:$PORT" "$@"; }
 fetch() { chancery-agent api fetch x509 -socketPath web/public/api.sock; }
 
 federation() {
@@ -18,6 +18,8 @@ federation() {
     federate
     as_spire federation delete -id spiffe://other.org
     federate
+    refuses 'failed to create' federate -output json
+    refuses 'failed to delete' at 1 bundle delete -id spiffe://other.org -output json
     at 1 federation delete -id spiffe://other.org -keepBundle
     prints other.org at 1 bundle list
 
@@ -42,6 +44,8 @@ nothing_changed() {
     refuses 'not found' at 1 entry delete -file unknown -output json
     as_spire entry delete -file unknown -output json
 
+    refuses 'only one value' at 1 lock -spiffeID "$S/a" -spiffeID="$S/b" -reason test -unknown
+
     at 1 swarm create bots -kind x509
     for line in 'swarm revoke bots -all' 'swarm delete bots' 'hsm keys -sweep' 'cluster clock set'; do
         read -ra words <<<"$line"
@@ -52,6 +56,29 @@ nothing_changed() {
     at 1 swarm mint bots -task still-works
     refuses 'add -unknown' at 1 swarm revoke bots -task stil-works
     at 1 swarm revoke bots -task still-works
+}
+
+removed_server() {
+    first
+    at 1 invite server | set_up 2 join
+    start 2
+    stop 2
+    at 1 invite server >invitation
+    prints 'node 2 of the cluster already' set_up 2 join <invitation
+    eventually at 1 cluster remove 2 -diskDestroyed
+    refuses 'which the cluster has removed' set_up 2 join <invitation
+}
+
+host_name_as_id() {
+    first
+    at 1 department create pay
+    at 1 invite admin pay -role editor -department pay | as editor login -invitation
+    as editor entry create -parentID "$S/pay/laptop" -spiffeID "$S/pay/later" -selector unix:uid:9
+    at 1 invite host pay/host | chancery-agent join -dir host
+    run_agent host
+    eventually chancery-agent healthcheck -socketPath host/public/api.sock
+    refuses 'is the name of a host' as editor entry create -parentID "$S/pay/laptop" -spiffeID "$S/pay/host" -selector unix:uid:9
+    refuses 'would receive this entry too' at 1 entry create -parentID "$S/pay/later" -spiffeID "$S/ops/admin" -selector unix:uid:0
 }
 
 "$1"

@@ -75,9 +75,14 @@ stolen_server() {
     eventually prints 'Holds.* 2 members' verify
     lacks 'by node 3' verify
 
+    chancery backup full -config 1/chancery.toml -directory old
     chancery backup recovery-key -replace -config 1/chancery.toml -file current
+    at 1 entry delete -entryID kept
     eventually refuses 'are for the recovery key' verify
-    eventually reading chancery backup verify -file "$STORE" -recoveryKeyFile current
+    eventually prints '0 entries' reading chancery backup verify -file "$STORE" -recoveryKeyFile current
+    stop 1
+    stop 2
+    refuses 'restore from that address' reading set_up 4 init -restore old/*.age -recoveryKeyFile key
 }
 
 # The survivor has missed a deletion. Later the operator finds that the deletion was a mistake.
@@ -87,6 +92,7 @@ survivor_and_mistake() {
     two_more
     at 1 entry create -entryID doomed -parentID "$S/web" -spiffeID "$S/doomed" -selector unix:uid:1
     eventually prints "Holds.* 1 entry.* 3 members" verify
+    chancery backup full -config 1/chancery.toml -directory old
     stop 3
     local from=$(($(date +%s) + 2))
     eventually is_after "$from"
@@ -99,7 +105,8 @@ survivor_and_mistake() {
     refuses 'has events that this server lacks' reading "${recover[@]}" -yes
     prints 'deleted entry doomed' reading "${recover[@]}" -yes -recoveryKeyFile key
 
-    rm -r 1
+    rm -r 1 2
+    prints 'deleted entry doomed' reading set_up 1 init -restore old/*.age -recoveryKeyFile key -dryRun
     reading set_up 1 init -restore "$STORE" -recoveryKeyFile key -undoFrom "$(date -u -d "@$from" +%FT%TZ)"
     start 1
     prints doomed at 1 entry show

@@ -311,7 +311,7 @@ impl Set {
             .call(call)
             .await
             .map_err(CliError::during("failed to set federated bundle"))?;
-        session.print(
+        session.print_result(
             "spire.api.server.bundle.v1.BatchSetFederatedBundleResponse",
             &set,
             || {
@@ -349,7 +349,7 @@ impl Delete {
             .call(call)
             .await
             .map_err(CliError::during("failed to delete federated bundle"))?;
-        session.print(
+        session.print_result(
             "spire.api.server.bundle.v1.BatchDeleteFederatedBundleResponse",
             &deleted,
             || {

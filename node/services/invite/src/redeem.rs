@@ -278,6 +278,12 @@ impl InvitationsService {
             .to_string(),
             enrolment: enrolment.unwrap_or_default(),
             settings: self.settings.values().for_joiner().to_string(),
+            member_ids: self
+                .state
+                .local()
+                .members()
+                .map(|member| member.node_id)
+                .collect(),
             has_hsm: active.iter().any(|a| a.backend == "pkcs11"),
             shares_authorities: active.iter().all(|a| a.node_id == 0),
             root_wait_seconds: if active.iter().any(|a| a.node_id != 0 && a.is_in_bundle()) {

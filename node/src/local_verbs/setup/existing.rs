@@ -91,6 +91,21 @@ pub(super) fn flags(
     Ok(())
 }
 
+/// The cluster may have removed this server while it was off. Servers of 0.5.0 list no members.
+pub(super) fn still_member(
+    machine: &Machine<'_>,
+    member: &IdentityRecord,
+    offer: &RedeemResponse,
+) -> anyhow::Result<()> {
+    match offer.member_ids.is_empty() || offer.member_ids.contains(&member.node_id) {
+        true => Ok(()),
+        false => Err(machine.conflict(&format!(
+            "this server was node {}, which the cluster has removed",
+            member.node_id
+        ))),
+    }
+}
+
 /// A stored PIN is used instead of `-pinFile`, so both must be the same.
 pub(super) fn pin(machine: &Machine<'_>, flags: &NodeFlags, config: &Config) -> anyhow::Result<()> {
     if let (Some(file), Keys::Pkcs11(token)) = (&flags.pin_file, &config.keys)

@@ -28,6 +28,8 @@ pub(super) use self::relocate::use_token;
 use super::server::errors;
 use crate::app;
 
+/// A member must be able to start while the others are down.
+const MEMBERSHIP_CHECK_LIMIT: Duration = Duration::from_secs(5);
 const ROOTS_IN_FILES: &str = "\nThe CA keys are in encrypted files, and their passphrase is on this machine. Its root user, or a copy \
     of its disk,\nis enough to sign any identity until you revoke the keys. An HSM prevents such copies: see docs/guides/keys.md.";
 const NEW_DEPARTMENT: &str = "This invitation starts a new, empty cluster. If the department has one already, use `chancery invite server` there;\n\
@@ -84,7 +86,7 @@ pub(super) fn join(verb: &Join, host: &mut Host<'_>) -> anyhow::Result<()> {
         .require(&["server", "department"])?;
     let path = machine.config_file();
     let mut joiner = Joiner::new(line.clone(), machine);
-    // A repeat does not call the cluster, because its invitation may have expired. The draft reports an invalid file.
+    // A repeat does not need the cluster, because its invitation may have expired. The draft reports an invalid file.
     if let Ok(config) = Config::load(&path)
         && let Some(member) = membership(&config)?
     {
@@ -92,6 +94,11 @@ pub(super) fn join(verb: &Join, host: &mut Host<'_>) -> anyhow::Result<()> {
         if line.kind == "server" || has_enrolment_of(&joiner, &config) {
             if line.kind == "server" {
                 existing::cluster(machine, &member, &line)?;
+                let check =
+                    async { tokio::time::timeout(MEMBERSHIP_CHECK_LIMIT, joiner.check()).await };
+                if let Ok(Ok(offer)) = super::hsm::runtime()?.block_on(check) {
+                    existing::still_member(machine, &member, &offer)?;
+                }
             }
             existing::flags(
                 machine,
@@ -150,6 +157,7 @@ async fn redeem(
         // Only the configuration is missing, as after a purge.
         Some(member) => {
             existing::cluster(machine, member, line)?;
+            existing::still_member(machine, member, &offer)?;
             existing::data(machine, member, config)?;
             checks::fits_cluster(machine, flags, &draft, &offer)?;
             checks::all(machine, &draft, &offer)?;

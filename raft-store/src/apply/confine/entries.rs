@@ -62,6 +62,7 @@ impl Confinement {
                 return Err(Breach::new(Rule::Size, &department.name, "", ENTRY_BYTES_MAX).into());
             }
             member.check_rights(txn, department, entry)?;
+            check_host_name(txn, department, entry)?;
         }
         if let Some(own) = self
             .own
@@ -126,6 +127,27 @@ impl Confinement {
             self.room.entry(key(counted)).and_modify(|room| *room -= 1);
         }
         Ok(())
+    }
+}
+
+/// Other teams and administrators register their workloads on a host by its name, also later.
+fn check_host_name(txn: &Txn<'_>, department: &Department, entry: &Entry) -> Verdict {
+    let path = &entry.spiffe_path;
+    let is_known = |old: Entry| old.spiffe_path == *path && old.parent_path == entry.parent_path;
+    if entry.parent_path.as_str() == path.as_str()
+        || entry.names_hosts()
+        || !txn.is_upgraded()?
+        || txn.entry(&entry.id)?.is_some_and(is_known)
+    {
+        return Ok(());
+    }
+    let named = txn.entries_named(path)?;
+    let is_other_host = |other: &&std::sync::Arc<Entry>| {
+        other.names_hosts() && other.parent_path != entry.parent_path
+    };
+    match named.iter().find(is_other_host) {
+        Some(_) => Err(Breach::new(Rule::HostName, &department.name, path, "").into()),
+        None => Ok(()),
     }
 }
 

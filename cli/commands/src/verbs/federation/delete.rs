@@ -62,10 +62,7 @@ impl Delete {
                 result.trust_domain, status.message
             ))
         });
-        match error {
-            Some(error) if !(is_spire && session.is_json()) => Err(error),
-            _ => session.print(RESPONSE, &deleted, || Ok(text)),
-        }
+        session.print_result(RESPONSE, &deleted, || error.map_or(Ok(text), Err))
     }
 
     /// Returns whether there was a bundle.

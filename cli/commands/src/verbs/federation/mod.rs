@@ -173,7 +173,7 @@ impl Write {
             .await
             .map_err(CliError::during("request failed"))?;
         let mut text = Batch::default();
-        session.print(
+        session.print_result(
             "spire.api.server.trustdomain.v1.BatchCreateFederationRelationshipResponse",
             &created,
             || {
@@ -210,7 +210,7 @@ impl Write {
             .await
             .map_err(CliError::during("request failed"))?;
         let mut text = Batch::default();
-        session.print(
+        session.print_result(
             "spire.api.server.trustdomain.v1.BatchUpdateFederationRelationshipResponse",
             &updated,
             || {

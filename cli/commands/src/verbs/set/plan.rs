@@ -70,7 +70,9 @@ pub(super) async fn make<'m>(
     let plans = compare_all(session, manifest, flags, &mut problems).await;
     session.host().bar().erase();
     if problems.is_empty() {
-        return plans.and_then(|plans| warnings::of_plans(&plans, session.host()).map(|()| plans));
+        return plans.and_then(|plans| {
+            warnings::of_plans(manifest, &plans, session.host()).map(|()| plans)
+        });
     }
     // Mistakes in the files can be corrected without a server.
     Err(error(problems))

@@ -22,7 +22,11 @@ pub(super) fn of_files(manifest: &Manifest, host: &mut Host<'_>) -> Result<(), C
 }
 
 /// For new and changed objects, with the warnings of the server.
-pub(super) fn of_plans(plans: &[SetPlan<'_>], host: &mut Host<'_>) -> Result<(), CliError> {
+pub(super) fn of_plans(
+    manifest: &Manifest,
+    plans: &[SetPlan<'_>],
+    host: &mut Host<'_>,
+) -> Result<(), CliError> {
     let mut warnings = Warnings::default();
     for plan in plans.iter().filter(|plan| !plan.changes.is_empty()) {
         let changed = plan.changes.iter().filter(|change| change.wanted.is_some());
