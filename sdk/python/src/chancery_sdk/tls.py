@@ -1,5 +1,6 @@
 """TLS with X.509-SVIDs for Python's `ssl` module: a peer is known by its SPIFFE ID, not by a host name."""
 
+import ctypes
 import inspect
 import os
 import ssl
@@ -13,6 +14,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from .errors import RevokedError
 from .locks import Locks
+
+_MFD_CLOEXEC = 1
 
 
 @dataclass(frozen=True)
@@ -77,12 +80,23 @@ def _context(protocol: int, roots: bytes, svid: Svid | None) -> ssl.SSLContext:
     context.load_verify_locations(cadata=roots)
     if svid:
         # `ssl` reads keys only from files. This one exists only in memory (Linux).
-        with open(os.memfd_create("svid"), "wb") as file:
+        with open(_memory_file(), "wb") as file:
             file.write(svid.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
             file.writelines(ssl.DER_cert_to_PEM_cert(der).encode() for der in svid.chain)
             file.flush()
             context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
     return context
+
+
+def _memory_file() -> int:
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create("svid")
+    # A Python that was built for an old glibc, such as that of conda-forge, lacks the function. The system's C library has it.
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"svid", _MFD_CLOEXEC)
+    if descriptor < 0:
+        code = ctypes.get_errno()
+        raise OSError(code, f"cannot create a file in memory for the SVID's key: {os.strerror(code)}")
+    return descriptor
 
 
 def _check_after_handshake(context: ssl.SSLContext, check: Callable[[str | None], None], locks: Locks | None) -> None:

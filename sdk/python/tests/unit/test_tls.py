@@ -36,6 +36,11 @@ def test_client_context_other_server_id_raises(handshake_first):
         echo(AGENT, handshake_first=handshake_first)
 
 
+def test_server_context_python_without_memfd_create_loads_the_key(monkeypatch):
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    assert echo(TOOLS) == b"secret"
+
+
 @pytest.mark.parametrize("client_id", [None, TOOLS])
 def test_server_context_other_client_gets_no_answer(client_id):
     assert echo(TOOLS, AGENT, AGENT.__eq__) == b"secret"
