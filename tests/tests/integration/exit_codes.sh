@@ -5,6 +5,7 @@
 . "$(dirname "$0")/scenario.sh"
 
 as_spire() { ln -sf "$BIN/chancery" spire-server; ./spire-server "$@" -socketPath "$PWD/1/admin.sock"; }
+# shellcheck disable=SC2120 # `refuses` passes the arguments
 federate() { at 1 federation create -trustDomain other.org -bundleEndpointProfile https_web -bundleEndpointURL "https://127.0.0.1:$PORT" "$@"; }
 fetch() { chancery-agent api fetch x509 -socketPath web/public/api.sock; }
 
