@@ -15,7 +15,7 @@ jobs:
     # The images get their libraries from Debian 12.
     container: rust:bookworm
     env:
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
       DEBIAN_11_MIRROR: ${{ vars.DEBIAN_11_MIRROR }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
@@ -25,12 +25,7 @@ jobs:
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Install Rust
         run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - name: Install micromamba
-        working-directory: /tmp
-        run: |
-          curl -fsSL -o micromamba.tar.bz2 https://conda.anaconda.org/conda-forge/linux-64/micromamba-2.9.0-0.tar.bz2
-          echo '8761c382127e6363bd9e0a2451aa3ef90d071a79133f736e2f759a3bf13040dd  micromamba.tar.bz2' | sha256sum --check
-          tar -C /usr/local -xf micromamba.tar.bz2 bin/micromamba
+      - uses: ./.github/actions/micromamba
       - name: Build the packages, the images and the chart
         run: VERSION="${GITHUB_REF_NAME#v}" OUT=dist/release make release
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0

@@ -24,7 +24,7 @@ class Installation:
         self.refused_hosts = []
         self.stolen_authorities = set()
         mount_disk(self.dir, "8g")
-        run("cc", "-shared", "-fPIC", "-o", self.library, Path(__file__).with_name("hardware.c"), "-ldl")
+        run("cc", "-std=gnu23", "-shared", "-fPIC", "-o", self.library, Path(__file__).with_name("hardware.c"), "-ldl")
         self.servers = [Server(self, f"server-{n}") for n in (1, 2, 3)]
         self.first = self.servers[0]
         # Workloads have the true time, whatever the date of their host.

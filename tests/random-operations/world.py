@@ -277,7 +277,7 @@ class World:
         self.logs = Path(logs) if logs else self.dir / "logs"
         for folder in (self.logs, self.dir / "images", self.dir / "tokens", self.dir / "judge"):
             folder.mkdir(parents=True, exist_ok=True)
-        must("gcc", "-shared", "-fPIC", "-o", self.dir / "hardware.so", Path(__file__).parents[1] / "accidents/hardware.c", "-ldl")
+        must("gcc", "-std=gnu23", "-shared", "-fPIC", "-o", self.dir / "hardware.so", Path(__file__).parents[1] / "accidents/hardware.c", "-ldl")
         self.skipped, self.machines, self.verdicts, self.lock = 0, [], {}, threading.Lock()
         (self.dir / "hardware").write_bytes(bytes(4096))
         (self.dir / "softhsm.conf").write_text(f"directories.tokendir = {self.dir}/tokens\n")

@@ -66,4 +66,4 @@ class Platform:
     def token(self, audience: str, **claims: str) -> str:
         now = int(time.time())
         standard = {"iss": self.ISSUER, "sub": "job", "aud": audience, "iat": now, "exp": now + 300}
-        return jwt.encode(standard | claims, self._key, "ES256", {"kid": "k"})
+        return jwt.encode(standard | claims, jwt.Key.load(self._key, "ES256"), headers={"kid": "k"})

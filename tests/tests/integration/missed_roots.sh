@@ -15,7 +15,8 @@ retains() { [ "$(find "$1" -path '*/server-svids/*.pem' | wc -l)" = "$2" ]; }
 authority() { at 1 localauthority x509 "$1" | awk '/Authority ID/ && !seen++ { print $3 }'; }
 # For programs that start from now on. Unlike CHANCERY_FAULT_CLOCK_DIR, it also moves the clock of TLS clients.
 skip_days() {
-    cc -shared -fPIC -o hardware.so "$(dirname "$0")/../../accidents/hardware.c" -ldl
+    # C23, under the name that the GCC of Debian 12 also knows.
+    cc -std=gnu2x -shared -fPIC -o hardware.so "$(dirname "$0")/../../accidents/hardware.c" -ldl
     python3 -c "import struct, sys; sys.stdout.buffer.write(struct.pack('l248x', $1 * 86400))" >hardware
     export LD_PRELOAD="$PWD/hardware.so" MACHINE_HARDWARE="$PWD/hardware"
 }

@@ -8,7 +8,7 @@ import asyncio
 import ssl
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, suppress
-from typing import TypeVar, cast
+from typing import cast
 from urllib.parse import unquote
 
 import h2.config
@@ -36,8 +36,6 @@ _ERROR_BY_CODE: dict[str, type[CallError]] = {
     "CANCELLED": UnavailableError,
 }
 
-Response = TypeVar("Response", bound=Message)
-
 
 class Connection(asyncio.Protocol):
     """One HTTP/2 connection. Many calls can use it at once."""
@@ -51,7 +49,7 @@ class Connection(asyncio.Protocol):
         self._is_draining = False
 
     @classmethod
-    async def open_tls(cls, host: str, port: int, tls: ssl.SSLContext) -> "Connection":
+    async def open_tls(cls, host: str, port: int, tls: ssl.SSLContext) -> Connection:
         connection = cls(f"{host}:{port}", "https")
         try:
             await asyncio.get_running_loop().create_connection(lambda: connection, host, port, ssl=tls)
@@ -60,7 +58,7 @@ class Connection(asyncio.Protocol):
         return connection
 
     @classmethod
-    async def open_unix(cls, path: str) -> "Connection":
+    async def open_unix(cls, path: str) -> Connection:
         connection = cls(path, "http")
         try:
             await asyncio.get_running_loop().create_unix_connection(lambda: connection, path)
@@ -72,7 +70,7 @@ class Connection(asyncio.Protocol):
     def is_open(self) -> bool:
         return self._failure is None and not self._is_draining
 
-    async def unary(self, method: str, request: Message, response_type: type[Response]) -> Response:
+    async def unary[Response: Message](self, method: str, request: Message, response_type: type[Response]) -> Response:
         response = None
         async with aclosing(self.stream(method, request, response_type)) as messages:
             async for message in messages:
@@ -83,9 +81,9 @@ class Connection(asyncio.Protocol):
             raise CallError("INTERNAL", f"{self._name} sent no response")
         return response
 
-    async def stream(
+    async def stream[Response: Message](
         self, method: str, request: Message, response_type: type[Response], metadata: Iterable[tuple[str, str]] = ()
-    ) -> AsyncGenerator[Response, None]:
+    ) -> AsyncGenerator[Response]:
         """Sends one request and yields the responses. Close the generator to cancel the call."""
         call, stream_id = _Call(), 0
         try:
@@ -148,7 +146,7 @@ class Connection(asyncio.Protocol):
         if call := self._calls.get(getattr(event, "stream_id", 0)):
             call.handle(event)
 
-    async def _send(self, stream_id: int, call: "_Call", payload: bytes) -> None:
+    async def _send(self, stream_id: int, call: _Call, payload: bytes) -> None:
         rest = b"\0" + len(payload).to_bytes(4, "big") + payload
         # A server can refuse a call before it has read the request.
         while rest and not call.has_ended:

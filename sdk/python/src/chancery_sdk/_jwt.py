@@ -15,6 +15,14 @@ def token_type(token: str) -> str:
     return str(jwt.get_unverified_header(token).get("typ")).lower().removeprefix("application/")
 
 
+def key_for(token: str, key: jwt.PyJWK) -> jwt.Key:
+    """Binds the key to the token's algorithm, because an RSA key can sign with several. Raises one of `PARSE_ERRORS`."""
+    algorithm = jwt.get_unverified_header(token).get("alg")
+    if algorithm not in ALGORITHMS:
+        raise jwt.InvalidAlgorithmError("the header alg names an algorithm that is not allowed")
+    return jwt.Key.load(key.key, algorithm)
+
+
 def parse_keys(jwks: bytes | str, uses: Collection[str]) -> dict[str, jwt.PyJWK]:
     """Returns the keys of a JSON Web Key Set that have one of these uses, by `kid`. Raises `ValueError`."""
     try:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from google.protobuf.message import Message
 
 from . import tls
-from ._grpc import Connection, Response, unavailable
+from ._grpc import Connection, unavailable
 from ._proofs import MINTER_SERVICE
 from .errors import ConfigurationError, LimitReachedError, UnavailableError
 from .x509_source import X509Source
@@ -40,7 +40,7 @@ class Nodes:
     def server_id(self) -> str:
         return f"spiffe://{self._source.trust_domain}/spire/server"
 
-    async def call(self, method: str, request: Callable[[], Message], response_type: type[Response]) -> Response:
+    async def call[Response: Message](self, method: str, request: Callable[[], Message], response_type: type[Response]) -> Response:
         """Returns the response or raises the last error. Each attempt calls `request`, because a proof works once."""
         deadline = time.monotonic() + self._retry_seconds
         while True:
@@ -66,7 +66,7 @@ class Nodes:
         for node in self._nodes:
             node.disconnect()
 
-    async def _attempt(self, method: str, request: Message, response_type: type[Response]) -> Response:
+    async def _attempt[Response: Message](self, method: str, request: Message, response_type: type[Response]) -> Response:
         if self._is_closed:
             raise ConfigurationError("the Minter is closed; use it and its agents inside its `async with` block")
         now = time.monotonic()

@@ -22,7 +22,7 @@ def proof_token(key: ec.EllipticCurvePrivateKey, wit: str, audience: str, **more
         "wth": token_hash(wit),
         **more_claims,
     }
-    return jwt.encode(claims, key, "ES256", headers={"typ": "wpt+jwt"})
+    return jwt.encode(claims, jwt.Key.load(key, "ES256"), headers={"typ": "wpt+jwt"})
 
 
 def request_hash(method: str, request: Message) -> str:

@@ -22,12 +22,12 @@ class Renewals:
     def __init__(self) -> None:
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
-    def add(self, agent: "Agent") -> None:
+    def add(self, agent: Agent) -> None:
         spiffe_id = agent.spiffe_id
         self._tasks[spiffe_id] = task = asyncio.create_task(_keep_renewed(weakref.ref(agent)))
         task.add_done_callback(lambda _: self._tasks.pop(spiffe_id))
 
-    def remove(self, agent: "Agent") -> None:
+    def remove(self, agent: Agent) -> None:
         if task := self._tasks.get(agent.spiffe_id):
             task.cancel()
 
@@ -39,14 +39,14 @@ class Renewals:
             await asyncio.wait(tasks)
 
 
-async def _keep_renewed(reference: "weakref.ref[Agent]") -> None:
+async def _keep_renewed(reference: weakref.ref[Agent]) -> None:
     # Only the two helpers hold the agent, so it can be freed while this task sleeps.
     while (pause := _next_pause(reference())) is not None:
         await asyncio.sleep(pause)
         await _renew(reference())
 
 
-def _next_pause(agent: "Agent | None") -> float | None:
+def _next_pause(agent: Agent | None) -> float | None:
     """Returns about half of the remaining time, also after a refusal: an administrator can withdraw a revocation."""
     if agent is None or agent.expires_at >= agent.ends_at:
         return None
@@ -54,7 +54,7 @@ def _next_pause(agent: "Agent | None") -> float | None:
     return max(remaining * random.uniform(0.4, 0.6), _MIN_PAUSE_SECONDS) if remaining > _MIN_PAUSE_SECONDS else None
 
 
-async def _renew(agent: "Agent | None") -> None:
+async def _renew(agent: Agent | None) -> None:
     if agent is None:
         return
     is_first_failure = agent.renewal_error is None

@@ -5,11 +5,11 @@ import logging
 import os
 from abc import ABC, abstractmethod
 from contextlib import aclosing, closing
-from typing import Generic, Self
+from typing import Self
 
 from google.protobuf.message import Message
 
-from ._grpc import Connection, Response, unavailable
+from ._grpc import Connection, unavailable
 from .errors import ConfigurationError
 
 _FIRST_PAUSE_SECONDS = 0.05
@@ -17,7 +17,7 @@ _MAX_PAUSE_SECONDS = 1.0
 _log = logging.getLogger("chancery_sdk")
 
 
-class Watcher(ABC, Generic[Response]):
+class Watcher[Response: Message](ABC):
     """Follows one stream in a background task, and opens it again when it ends."""
 
     def __init__(self, method: str, request: Message, response_type: type[Response], socket: str | None) -> None:

@@ -12,7 +12,7 @@ from typing import Any, Self
 import jwt
 
 from ._issuer_keys import IssuerKeys
-from ._jwt import ALGORITHMS, PARSE_ERRORS, token_type
+from ._jwt import ALGORITHMS, PARSE_ERRORS, key_for, token_type
 from ._options import string_list
 from .errors import CannotVerifyError, ConfigurationError, InsufficientScopeError, InvalidTokenError, RevokedError, UnavailableError
 from .locks import Locks
@@ -116,7 +116,9 @@ class AccessTokenVerifier:
 
     def _decode(self, token: str, key: jwt.PyJWK) -> Caller:
         try:
-            claims = jwt.decode(token, key.key, ALGORITHMS, {"require": ["exp", "iat"], "verify_aud": False, "verify_iat": False})
+            claims = jwt.decode(
+                token, key_for(token, key), ALGORITHMS, {"require": ["exp", "iat"], "verify_aud": False, "verify_iat": False}
+            )
         except jwt.ExpiredSignatureError:
             raise InvalidTokenError("the token has expired") from None
         except PARSE_ERRORS:

@@ -1,7 +1,5 @@
 """One AI agent of a swarm: its key, its credentials, and what it does with them."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

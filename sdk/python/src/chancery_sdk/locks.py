@@ -8,7 +8,6 @@ from cryptography import x509
 from google.protobuf.message import Message
 
 from . import _messages
-from ._grpc import Response
 from ._workload_api import Watcher
 from .errors import CallError, RevokedError, UnavailableError
 
@@ -92,7 +91,7 @@ class Locks(Watcher[_messages.WatchLocksResponse]):
         return _RETRY_SECONDS if code == "UNIMPLEMENTED" else _RETRY_DENIED_SECONDS
 
 
-class WatcherWithLocks(Watcher[Response]):
+class WatcherWithLocks[Response: Message](Watcher[Response]):
     """A watcher that also follows the locks, from its first result on. Before that, the process may have no identity."""
 
     def __init__(self, method: str, request: Message, response_type: type[Response], socket: str | None) -> None:

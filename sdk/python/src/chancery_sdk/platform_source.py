@@ -1,7 +1,5 @@
 """SVIDs for a CI job or a function that has its platform's OIDC token, and no agent."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -10,7 +8,7 @@ import random
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Generic, Self, TypeVar
+from typing import Self
 from urllib.parse import quote, urlencode, urlsplit
 
 from cryptography import x509
@@ -33,8 +31,6 @@ from .errors import (
     UnavailableError,
 )
 from .x509_source import SvidHolder
-
-T = TypeVar("T")
 
 _MAX_RESPONSE_BYTES = 16 << 20
 _MAX_JWT_SVIDS = 64
@@ -154,7 +150,7 @@ class PlatformSource(SvidHolder):
             except ChanceryError as error:
                 self.renewal_error = error
 
-    async def _replace(self, old: Issued[T] | None, form: Sequence[tuple[str, str]], parse: Callable[[bytes], Issued[T]]) -> Issued[T]:
+    async def _replace[T](self, old: Issued[T] | None, form: Sequence[tuple[str, str]], parse: Callable[[bytes], Issued[T]]) -> Issued[T]:
         """After a failure it returns `old` if that is still valid, and sets the time of the next attempt."""
         try:
             return await self._exchange(form, parse, 0 if old and time.time() < old.expires_at else self._retry_seconds)
@@ -167,7 +163,7 @@ class PlatformSource(SvidHolder):
                 raise
             return old
 
-    async def _exchange(self, form: Sequence[tuple[str, str]], parse: Callable[[bytes], Issued[T]], retry_seconds: float) -> Issued[T]:
+    async def _exchange[T](self, form: Sequence[tuple[str, str]], parse: Callable[[bytes], Issued[T]], retry_seconds: float) -> Issued[T]:
         deadline, pause = time.monotonic() + retry_seconds, 0.2
         while True:
             try:
@@ -202,7 +198,7 @@ class PlatformSource(SvidHolder):
 
 
 @dataclass
-class Issued(Generic[T]):
+class Issued[T]:
     """An SVID, and when to renew it. Times are Unix seconds."""
 
     spiffe_id: str

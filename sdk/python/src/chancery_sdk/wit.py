@@ -8,7 +8,7 @@ from typing import Any
 import jwt
 
 from . import _messages
-from ._jwt import ALGORITHMS, PARSE_ERRORS, parse_keys, token_type
+from ._jwt import ALGORITHMS, PARSE_ERRORS, key_for, parse_keys, token_type
 from ._proofs import token_hash
 from .errors import InvalidTokenError
 from .locks import WatcherWithLocks
@@ -81,7 +81,7 @@ class WitVerifier(WatcherWithLocks[_messages.WITBundlesResponse]):
             if authority is None:
                 raise InvalidTokenError("invalid WIT: kid names no WIT key of the trust domain")
             # Without an expected audience PyJWT refuses a token that has one, as WIT-SVID §3.8 requires.
-            claims = jwt.decode(token, authority.key, ALGORITHMS, {"require": ["exp", "sub", "cnf"], "verify_iat": False})
+            claims = jwt.decode(token, key_for(token, authority), ALGORITHMS, {"require": ["exp", "sub", "cnf"], "verify_iat": False})
             _require(claims["sub"].startswith(f"{self._trust_domain_id}/"), "invalid WIT: sub is in another trust domain")
             _require(not self._issuer or claims.get("iss") == self._issuer, "invalid WIT: iss is another issuer")
             _require(claims["cnf"]["jwk"]["alg"] in ALGORITHMS, "invalid WIT: cnf.jwk.alg is not supported")

@@ -32,7 +32,7 @@ class AgentAuth(httpx2.Auth):
         self._resource = resource
         self._url = httpx2.URL(resource)
 
-    def sync_auth_flow(self, request: httpx2.Request) -> Generator[httpx2.Request, httpx2.Response, None]:
+    def sync_auth_flow(self, request: httpx2.Request) -> Generator[httpx2.Request, httpx2.Response]:
         raise ConfigurationError("AgentAuth needs an httpx2.AsyncClient")
 
     async def async_auth_flow(self, request: httpx2.Request) -> AsyncGenerator[httpx2.Request, httpx2.Response]:
