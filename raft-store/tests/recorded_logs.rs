@@ -44,7 +44,8 @@ struct Recorded {
 }
 
 fn recording() -> Recording {
-    let bytes = lz4_flex::decompress_size_prepended(include_bytes!("recorded-logs.lz4")).unwrap();
+    let bytes =
+        lz4_flex::block::decompress_size_prepended(include_bytes!("recorded-logs.lz4")).unwrap();
     Recording::decode(bytes.as_slice()).unwrap()
 }
 

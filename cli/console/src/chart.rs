@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use chancery_api::chancery::inspect::v1::{NodeReport, Sample};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const SPAN_MS: f32 = 300_000.0;
 /// The style sheet has this many colours of lines.
@@ -18,7 +18,7 @@ pub(crate) fn lines(
     nodes: &[NodeReport],
     has_shares: bool,
     value: fn(&Sample) -> Option<f32>,
-) -> Markup {
+) -> Html {
     let values = |node: &'_ NodeReport| -> Vec<(u32, Option<f32>)> {
         node.samples
             .iter()

@@ -22,7 +22,7 @@ pub(crate) struct Cluster {
     pub(crate) connection: Connection,
     caller: RefCell<Option<(Stopwatch, Caller)>>,
     /// The first page's figures about hosts, invitations and backups, with their age.
-    pub(crate) upkeep: RefCell<Option<(Stopwatch, maud::Markup)>>,
+    pub(crate) upkeep: RefCell<Option<(Stopwatch, maud::Html)>>,
 }
 
 /// The user, as one cluster knows them.

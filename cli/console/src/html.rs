@@ -1,7 +1,7 @@
 //! The elements that all pages are made of.
 
 use chancery_admin_client::text;
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use crate::context::{Context, Problem};
 use crate::pages::Page;
@@ -35,21 +35,21 @@ impl Tone {
     }
 }
 
-pub(crate) fn badge(tone: Tone, text: &str) -> Markup {
+pub(crate) fn badge(tone: Tone, text: &str) -> Html {
     html! { span.badge.(tone.class()) { (text) } }
 }
 
 /// A part of a page, with a heading.
-pub(crate) fn section(title: &str, body: impl Render) -> Markup {
+pub(crate) fn section(title: &str, body: impl ToHtml) -> Html {
     html! { section { h2 { (title) } (body) } }
 }
 
 /// A heading that begins with `#` is that of a column of numbers. Narrow screens show each row as a block.
 pub(crate) fn table<const N: usize>(
     headings: [&str; N],
-    rows: impl IntoIterator<Item = [Markup; N]>,
+    rows: impl IntoIterator<Item = [Html; N]>,
     if_empty: &str,
-) -> Markup {
+) -> Html {
     let columns =
         headings.map(|heading| (heading.starts_with('#'), heading.trim_start_matches('#')));
     let mut rows = rows.into_iter().peekable();
@@ -69,52 +69,52 @@ pub(crate) fn table<const N: usize>(
 }
 
 /// Names with their values. Empty values are left out.
-pub(crate) fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, Markup)>) -> Markup {
-    html! { dl.facts { @for (name, value) in facts { @if !value.0.is_empty() { dt { (name) } dd { (value) } } } } }
+pub(crate) fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, Html)>) -> Html {
+    html! { dl.facts { @for (name, value) in facts { @if !value.clone().into_string().is_empty() { dt { (name) } dd { (value) } } } } }
 }
 
 /// The figures at the top of a page: name, value and a remark.
-pub(crate) fn figures<const N: usize>(figures: [(&str, Markup, String); N]) -> Markup {
+pub(crate) fn figures<const N: usize>(figures: [(&str, Html, String); N]) -> Html {
     html! { dl.figures { @for (name, value, remark) in figures { div { dt { (name) } dd.value { (value) } dd.muted { (remark) } } } } }
 }
 
 /// Says why there is nothing, and what would change that.
-pub(crate) fn empty(text: &str) -> Markup {
+pub(crate) fn empty(text: &str) -> Html {
     html! { p.empty { (prose(text)) } }
 }
 
-pub(crate) fn loading() -> Markup {
+pub(crate) fn loading() -> Html {
     empty("Loading…")
 }
 
-pub(crate) fn notice(tone: Tone, text: &str) -> Markup {
+pub(crate) fn notice(tone: Tone, text: &str) -> Html {
     html! { p.notice.(tone.class()) { (prose(text)) } }
 }
 
 /// A part that can fail alone.
-pub(crate) fn or_notice(part: Result<Markup, Problem>) -> Markup {
+pub(crate) fn or_notice(part: Result<Html, Problem>) -> Html {
     part.unwrap_or_else(|problem| notice(Tone::Warning, problem.text()))
 }
 
 /// A sentence in which backticks enclose commands.
-pub(crate) fn prose(text: &str) -> Markup {
+pub(crate) fn prose(text: &str) -> Html {
     html! { @for (at, part) in text.split('`').enumerate() { @if at % 2 == 1 { code { (part) } } @else { (part) } } }
 }
 
-pub(crate) fn plain(value: impl Render) -> Markup {
-    value.render()
+pub(crate) fn plain(value: impl ToHtml) -> Html {
+    value.to_html()
 }
 
-pub(crate) fn muted(value: impl Render) -> Markup {
+pub(crate) fn muted(value: impl ToHtml) -> Html {
     html! { span.muted { (value) } }
 }
 
 /// A smaller line below a value; nothing if the text is empty.
-pub(crate) fn remark(text: &str) -> Markup {
+pub(crate) fn remark(text: &str) -> Html {
     html! { @if !text.is_empty() { small { (text) } } }
 }
 
-pub(crate) fn or_dash(text: &str) -> Markup {
+pub(crate) fn or_dash(text: &str) -> Html {
     if text.is_empty() {
         muted("–")
     } else {
@@ -123,12 +123,12 @@ pub(crate) fn or_dash(text: &str) -> Markup {
 }
 
 /// Short values such as selectors.
-pub(crate) fn chips(values: impl IntoIterator<Item = impl AsRef<str>>) -> Markup {
+pub(crate) fn chips(values: impl IntoIterator<Item = impl AsRef<str>>) -> Html {
     html! { @for value in values { code.chip { (breakable(value.as_ref())) } " " } }
 }
 
 /// Short text stays on one line. Longer text may break after `:` and `/`, and within a word only if that is long.
-pub(crate) fn breakable(text: &str) -> Markup {
+pub(crate) fn breakable(text: &str) -> Html {
     const WHOLE_MAX: usize = 28;
     html! {
         @if text.len() <= WHOLE_MAX { span.whole { (text) } } @else {
@@ -138,7 +138,7 @@ pub(crate) fn breakable(text: &str) -> Markup {
 }
 
 /// A SPIFFE ID whose trust domain recedes.
-pub(crate) fn spiffe_id(id: &str) -> Markup {
+pub(crate) fn spiffe_id(id: &str) -> Html {
     let path_at = id
         .strip_prefix("spiffe://")
         .and_then(|rest| rest.find('/'))
@@ -176,7 +176,7 @@ pub(crate) fn outage_budget(seconds: i64) -> String {
 }
 
 /// `in 3 h`, with the date as its title; a dash for 0.
-pub(crate) fn moment(unix_s: i64, now: i64) -> Markup {
+pub(crate) fn moment(unix_s: i64, now: i64) -> Html {
     if unix_s == 0 {
         return or_dash("");
     }
@@ -185,7 +185,7 @@ pub(crate) fn moment(unix_s: i64, now: i64) -> Markup {
 }
 
 /// Use beside its quota.
-pub(crate) fn meter(used: u64, quota: u32) -> Markup {
+pub(crate) fn meter(used: u64, quota: u32) -> Html {
     let percent = (used.saturating_mul(100) / u64::from(quota.max(1))).min(100);
     let tone = match percent {
         0..80 => Tone::Good,
@@ -204,7 +204,7 @@ pub(crate) fn search(
     page: Page,
     label: &str,
     filters: &[(&str, &str)],
-) -> Markup {
+) -> Html {
     html! {
         form.search role="search" action=(context.link(page, &[])) {
             input #search type="search" name="q" value=(context.query.get("q")) aria-label=(label) placeholder=(label)
@@ -222,7 +222,7 @@ pub(crate) fn search(
 }
 
 /// Links to the first page of a search and to the next one.
-pub(crate) fn pager(context: &Context<'_>, page: Page, next_token: &str) -> Markup {
+pub(crate) fn pager(context: &Context<'_>, page: Page, next_token: &str) -> Html {
     let [text, department, only] =
         ["q", "department", "only"].map(|name| (name, context.query.get(name)));
     let link = |token| context.link(page, &[text, department, only, ("page", token)]);
@@ -235,7 +235,7 @@ pub(crate) fn pager(context: &Context<'_>, page: Page, next_token: &str) -> Mark
 }
 
 /// The indentation of a row of a tree.
-pub(crate) fn branch(depth: usize, label: impl Render) -> Markup {
+pub(crate) fn branch(depth: usize, label: impl ToHtml) -> Html {
     html! { div.branch { @for _ in 0..depth.min(16) { span.twig {} } div { (label) } } }
 }
 
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn prose_markup_inside_and_outside_backticks_stays_text() {
         assert_eq!(
-            prose("<b> `<i>` &").0,
+            prose("<b> `<i>` &").into_string(),
             "&lt;b&gt; <code>&lt;i&gt;</code> &amp;"
         );
     }
@@ -270,7 +270,7 @@ mod tests {
     #[test]
     fn meter_above_or_without_a_quota_is_full() {
         for (used, quota) in [(u64::MAX, 1), (5, 0)] {
-            assert!(meter(used, quota).0.contains("width=\"100%\""));
+            assert!(meter(used, quota).into_string().contains("width=\"100%\""));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The frame around every page.
 
 use chancery_base::printable;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::context::{Context, Problem};
 use crate::html::{Tone, notice};
@@ -55,10 +55,10 @@ pub(crate) fn document(
         }
     };
     // The templates have no control characters, so this shows those in users' text as escapes.
-    printable(&document.0).into_owned()
+    printable(&document.into_string()).into_owned()
 }
 
-fn navigation(page: Page, context: &Context<'_>) -> Markup {
+fn navigation(page: Page, context: &Context<'_>) -> Html {
     let (section, caller) = (page.section(), context.cluster().known_caller());
     let is_offered = |page: &Page| {
         caller
@@ -84,7 +84,7 @@ fn navigation(page: Page, context: &Context<'_>) -> Markup {
     }
 }
 
-fn notices(context: &Context<'_>, result: &Result<Content, Problem>) -> Markup {
+fn notices(context: &Context<'_>, result: &Result<Content, Problem>) -> Html {
     let name = context.connection().name();
     match result {
         Err(Problem::Unavailable(why)) => {
@@ -99,7 +99,7 @@ fn notices(context: &Context<'_>, result: &Result<Content, Problem>) -> Markup {
     }
 }
 
-fn commands(commands: &[String]) -> Markup {
+fn commands(commands: &[String]) -> Html {
     html! {
         section.commands {
             h2 { "On the command line" }

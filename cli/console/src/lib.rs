@@ -10,7 +10,7 @@
 //! Invariants:
 //!
 //! - Servers have no web sessions. They decide what the console may read, as for any client.
-//! - Every text reaches a page through maud, which escapes it. Nothing uses `PreEscaped`.
+//! - Every text reaches a page through maud, which escapes it. Nothing uses `from_already_escaped`.
 //! - A request without the token learns nothing, and causes no call to a cluster.
 //! - Pages do not make calls that the user's roles forbid, because each would be an audit event.
 

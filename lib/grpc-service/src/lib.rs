@@ -19,7 +19,7 @@ pub fn grpc_service(_: TokenStream, item: TokenStream) -> TokenStream {
 }
 
 fn expand(mut block: ItemImpl) -> Result<TokenStream, Error> {
-    let Some((_, service, _)) = block.trait_.clone() else {
+    let Some((service, _)) = block.trait_.clone() else {
         return Err(Error::new_spanned(
             &block.self_ty,
             "expected `impl Service for Type`",

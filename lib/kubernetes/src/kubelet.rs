@@ -183,7 +183,10 @@ mod tests {
         let generate = || rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let (own, other) = (generate(), generate());
         let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
-        let config = rustls::ServerConfig::builder().with_no_client_auth();
+        let config = rustls::ServerConfig::builder_with_provider(chancery_tls::default_provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let config = config
             .with_single_cert(vec![own.cert.der().clone()], key)
             .unwrap();

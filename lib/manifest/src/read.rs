@@ -193,10 +193,15 @@ impl<'a> Reader<'a> {
     fn documents(&mut self, tokens: &mut Tokens<'_>) -> Result<(), SyntaxError> {
         loop {
             match tokens.next()? {
-                (Event::StreamEnd, _) => return Ok(()),
-                (Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd, _) => {}
+                (Event::StreamEnd { .. }, _) => return Ok(()),
+                (
+                    Event::StreamStart { .. }
+                    | Event::DocumentStart { .. }
+                    | Event::DocumentEnd { .. },
+                    _,
+                ) => {}
                 // JSON has no other way to write several documents.
-                (Event::SequenceStart(..), _) => {
+                (Event::SequenceStart { .. }, _) => {
                     while let Some(token) = tokens.within()? {
                         self.document(tokens, token)?;
                     }
@@ -212,7 +217,7 @@ impl<'a> Reader<'a> {
         first: Token<'t>,
     ) -> Result<(), SyntaxError> {
         let start = first.1;
-        if !matches!(first.0, Event::MappingStart(..)) {
+        if !matches!(first.0, Event::MappingStart { .. }) {
             return match *tokens.node(first)?.content {
                 Content::Null => Ok(()),
                 _ => Err(syntax(
@@ -281,7 +286,7 @@ impl<'a> Reader<'a> {
         objects: &mut Vec<Declared>,
     ) -> Result<(), SyntaxError> {
         // A list with an anchor has to be kept whole.
-        if matches!(first.0, Event::SequenceStart(_, 0, _)) {
+        if matches!(first.0, Event::SequenceStart { anchor_id: 0, .. }) {
             while let Some(token) = tokens.within()? {
                 self.item(kind, &tokens.node(token)?, objects)?;
             }

@@ -60,7 +60,10 @@ pub(crate) struct Tokens<'a> {
 impl<'a> Tokens<'a> {
     pub(crate) fn new(text: &'a str) -> Self {
         Self {
-            parser: Parser::new_from_str(text),
+            parser: Parser::new_from_str_with_options(
+                text,
+                granit_parser::options! { emit_comments: false },
+            ),
             anchors: HashMap::new(),
             held: 0,
             merges_left: MERGES_MAX + text.len(),
@@ -69,15 +72,12 @@ impl<'a> Tokens<'a> {
 
     pub(crate) fn next(&mut self) -> Result<Token<'a>, SyntaxError> {
         let line = |line: usize| u32::try_from(line).unwrap_or(u32::MAX);
-        loop {
-            match self.parser.next() {
-                None => return Ok((Event::StreamEnd, 0)),
-                Some(Ok((Event::Comment(..) | Event::Nothing, _))) => {}
-                Some(Ok((event, span))) => return Ok((event, line(span.start.line()))),
-                Some(Err(error)) => {
-                    let message = format!("this is not valid YAML or JSON: {}", error.info());
-                    return Err(syntax(line(error.marker().line()), message));
-                }
+        match self.parser.next() {
+            None => Ok((Event::stream_end(), 0)),
+            Some(Ok((event, span))) => Ok((event, line(span.start.line()))),
+            Some(Err(error)) => {
+                let message = format!("this is not valid YAML or JSON: {}", error.info());
+                Err(syntax(line(error.marker().line()), message))
             }
         }
     }
@@ -85,7 +85,9 @@ impl<'a> Tokens<'a> {
     /// The next token of a list or a mapping; `None` at its end.
     pub(crate) fn within(&mut self) -> Result<Option<Token<'a>>, SyntaxError> {
         match self.next()? {
-            (Event::SequenceEnd | Event::MappingEnd | Event::StreamEnd, _) => Ok(None),
+            (Event::SequenceEnd { .. } | Event::MappingEnd { .. } | Event::StreamEnd { .. }, _) => {
+                Ok(None)
+            }
             token => Ok(Some(token)),
         }
     }
@@ -104,11 +106,11 @@ impl<'a> Tokens<'a> {
     /// The key that begins with `first`.
     pub(crate) fn key(&mut self, first: Token<'a>) -> Result<String, SyntaxError> {
         match first {
-            (Event::Scalar(text, ..), line) if text.len() > KEY_BYTES_MAX => Err(syntax(
+            (Event::Scalar { value: text, .. }, line) if text.len() > KEY_BYTES_MAX => Err(syntax(
                 line,
                 format!("the name of a field is longer than {KEY_BYTES_MAX} bytes"),
             )),
-            (Event::Scalar(text, ..), _) => Ok(text.into_owned()),
+            (Event::Scalar { value: text, .. }, _) => Ok(text.into_owned()),
             (_, line) => Err(syntax(line, "the name of a field must be plain text")),
         }
     }
@@ -126,23 +128,36 @@ impl<'a> Tokens<'a> {
             ));
         }
         let (content, anchor) = match event {
-            Event::Alias(anchor) => {
+            Event::Alias {
+                anchor_id: anchor, ..
+            } => {
                 let node = self.anchors.get(&anchor).cloned();
                 return node
                     .ok_or_else(|| syntax(line, "this alias refers to a value that contains it"));
             }
-            Event::Scalar(text, ScalarStyle::Plain, anchor, _) if is_null(&text) => {
-                (Content::Null, anchor)
-            }
-            Event::Scalar(text, _, anchor, _) => (Content::Text(text.into_owned()), anchor),
-            Event::SequenceStart(_, anchor, _) => {
+            Event::Scalar {
+                value: text,
+                style: ScalarStyle::Plain { .. },
+                anchor_id: anchor,
+                ..
+            } if is_null(&text) => (Content::Null, anchor),
+            Event::Scalar {
+                value: text,
+                anchor_id: anchor,
+                ..
+            } => (Content::Text(text.into_owned()), anchor),
+            Event::SequenceStart {
+                anchor_id: anchor, ..
+            } => {
                 let mut items = Vec::new();
                 while let Some(token) = self.within()? {
                     items.push(self.node_at(token, depth + 1)?);
                 }
                 (Content::List(items), anchor)
             }
-            Event::MappingStart(_, anchor, _) => (Content::Map(self.pairs(depth)?), anchor),
+            Event::MappingStart {
+                anchor_id: anchor, ..
+            } => (Content::Map(self.pairs(depth)?), anchor),
             _ => return Err(syntax(line, "a value is missing")),
         };
         let highest = match &content {

@@ -246,7 +246,9 @@ fn tls() -> (TlsAcceptor, Arc<ClientConfig>) {
     let pair = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()]).unwrap();
     let certificate = pair.cert.der().clone();
     let key = PrivateKeyDer::Pkcs8(pair.signing_key.serialize_der().into());
-    let mut server = ServerConfig::builder()
+    let mut server = ServerConfig::builder_with_provider(chancery_tls::default_provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![certificate.clone()], key)
         .unwrap();
@@ -254,7 +256,9 @@ fn tls() -> (TlsAcceptor, Arc<ClientConfig>) {
     server.send_tls13_tickets = 0;
     let mut roots = RootCertStore::empty();
     roots.add(certificate).unwrap();
-    let mut client = ClientConfig::builder()
+    let mut client = ClientConfig::builder_with_provider(chancery_tls::default_provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
     client.alpn_protocols = vec![b"h2".to_vec()];

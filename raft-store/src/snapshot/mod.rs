@@ -164,8 +164,9 @@ impl<W: Write> Encoder<W> {
     }
 
     fn close_frame(&mut self) -> io::Result<()> {
-        let payload =
-            lz4_flex::compress_prepend_size(&std::mem::take(&mut self.frame).encode_to_vec());
+        let payload = lz4_flex::block::compress_prepend_size(
+            &std::mem::take(&mut self.frame).encode_to_vec(),
+        );
         let length = u32::try_from(payload.len())
             .map_err(|_| io::Error::other("snapshot frame too long"))?;
         self.out.write_all(&length.to_be_bytes())?;
@@ -314,7 +315,7 @@ impl Frame {
         if size > FRAME_BYTES_MAX {
             return Err(bad("frame too long"));
         }
-        let plain = lz4_flex::decompress(block, size).map_err(|_| bad("damaged frame"))?;
+        let plain = lz4_flex::block::decompress(block, size).map_err(|_| bad("damaged frame"))?;
         // From a slice, prost would copy each key and value twice.
         Self::decode(prost::bytes::Bytes::from(plain)).map_err(|_| bad("frame does not decode"))
     }

@@ -153,13 +153,19 @@ fn ends() -> anyhow::Result<(Arc<ServerConfig>, Arc<ClientConfig>)> {
         Ok((vec![certificate.der().clone()], key))
     };
     let (chain, key) = leaf()?;
-    let verifier = WebPkiClientVerifier::builder(Arc::clone(&roots)).build()?;
-    let mut server = ServerConfig::builder()
+    let verifier = WebPkiClientVerifier::builder_with_provider(
+        Arc::clone(&roots),
+        chancery_tls::default_provider(),
+    )
+    .build()?;
+    let mut server = ServerConfig::builder_with_provider(chancery_tls::default_provider())
+        .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)?;
     server.send_tls13_tickets = 0;
     let (chain, key) = leaf()?;
-    let mut client = ClientConfig::builder()
+    let mut client = ClientConfig::builder_with_provider(chancery_tls::default_provider())
+        .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key)?;
     client.resumption = rustls::client::Resumption::disabled();

@@ -5,7 +5,7 @@ use chancery_api::chancery::explain::v1::{Explanation, Finding};
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use chancery_api::chancery::inspect::v1::{AgentDetails, GetAgentRequest, GetExplanationRequest};
 use chancery_api::spire::api::types::Agent;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Content, Page, identities};
 use crate::context::{Context, Problem};
@@ -128,7 +128,7 @@ pub(super) async fn one(context: &Context<'_>) -> Result<Content, Problem> {
     })
 }
 
-pub(super) fn table(context: &Context<'_>, agents: &[AgentDetails], if_empty: &str) -> Markup {
+pub(super) fn table(context: &Context<'_>, agents: &[AgentDetails], if_empty: &str) -> Html {
     let row = |details: &AgentDetails| {
         let agent = details.agent.as_ref()?;
         let (id, others) = (
@@ -162,7 +162,7 @@ pub(super) fn table(context: &Context<'_>, agents: &[AgentDetails], if_empty: &s
     )
 }
 
-pub(super) fn link(context: &Context<'_>, id: &str, name: &str) -> Markup {
+pub(super) fn link(context: &Context<'_>, id: &str, name: &str) -> Html {
     html! { a href=(context.link(Page::Agent, &[("id", id)])) { (html::spiffe_id(name)) } }
 }
 
@@ -170,7 +170,7 @@ fn name<'a>(details: &'a AgentDetails, id: &'a str) -> &'a str {
     details.host.as_ref().map_or(id, |host| &host.host_name)
 }
 
-fn contact(details: &AgentDetails, agent: &Agent, now: i64) -> Markup {
+fn contact(details: &AgentDetails, agent: &Agent, now: i64) -> Html {
     let status = details.host.as_ref().map_or("", |host| &host.status);
     match &details.contact {
         _ if status == "locked" => badge(Tone::Bad, status),
@@ -185,7 +185,7 @@ fn contact(details: &AgentDetails, agent: &Agent, now: i64) -> Markup {
     }
 }
 
-fn form(context: &Context<'_>, id: &str, selectors: &[&str]) -> Markup {
+fn form(context: &Context<'_>, id: &str, selectors: &[&str]) -> Html {
     html! {
         form.fields action=(context.link(Page::Agent, &[])) {
             input type="hidden" name="id" value=(id);
@@ -198,7 +198,7 @@ fn form(context: &Context<'_>, id: &str, selectors: &[&str]) -> Markup {
     }
 }
 
-async fn explain(context: &Context<'_>, id: &str, selectors: &[&str]) -> Result<Markup, Problem> {
+async fn explain(context: &Context<'_>, id: &str, selectors: &[&str]) -> Result<Html, Problem> {
     let request = GetExplanationRequest {
         agent_id: id.to_owned(),
         selectors: selectors.iter().map(ToString::to_string).collect(),

@@ -2,7 +2,7 @@
 
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use chancery_api::chancery::inspect::v1::{GetAuditChecksRequest, NodeReport};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Content, Page, event};
 use crate::context::{Caller, Context, Problem};
@@ -94,11 +94,7 @@ pub(super) async fn trace(context: &Context<'_>) -> Content {
 }
 
 /// A table of the newest events that `audit search` finds with these flags.
-pub(super) async fn events(
-    context: &Context<'_>,
-    flags: &[(&str, &str)],
-    if_empty: &str,
-) -> Markup {
+pub(super) async fn events(context: &Context<'_>, flags: &[(&str, &str)], if_empty: &str) -> Html {
     if !context.wants_slow_parts() {
         return html::loading();
     }
@@ -115,7 +111,7 @@ pub(super) async fn events(
     }))
 }
 
-async fn checks(context: &Context<'_>) -> Result<Markup, Problem> {
+async fn checks(context: &Context<'_>) -> Result<Html, Problem> {
     let nodes = context
         .call(async |channel| {
             InspectClient::new(channel)
@@ -155,7 +151,7 @@ async fn checks(context: &Context<'_>) -> Result<Markup, Problem> {
 }
 
 /// The text area has no name, so the browser never sends it. The script sends its hash.
-fn trace_form(context: &Context<'_>) -> Markup {
+fn trace_form(context: &Context<'_>) -> Html {
     html! {
         form #trace .fields action=(context.link(Page::Trace, &[])) {
             label.wide { "Certificate (PEM), token, serial number or jti" textarea rows="4" required spellcheck="false" autocomplete="off" {} }

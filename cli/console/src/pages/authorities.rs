@@ -5,7 +5,7 @@ use chancery_api::chancery::inspect::v1::{AuthorityDetails, ListAuthoritiesReque
 use chancery_api::chancery::ledger::v1::ledger_client::LedgerClient;
 use chancery_api::chancery::ledger::v1::{GetHoldersRequest, GetHoldersResponse};
 use futures::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::Content;
 use crate::context::{Context, Problem};
@@ -68,7 +68,7 @@ async fn holders(context: &Context<'_>, kind: &str) -> Holders {
     )
 }
 
-fn table(authorities: &[&AuthorityDetails], holders: &Holders, now: i64) -> Markup {
+fn table(authorities: &[&AuthorityDetails], holders: &Holders, now: i64) -> Html {
     let start = authorities
         .iter()
         .map(|authority| authority.issued_at)
@@ -113,7 +113,7 @@ fn table(authorities: &[&AuthorityDetails], holders: &Holders, now: i64) -> Mark
     html! { div.authorities { (html::table(["Authority", "Life", "Next rotation", "Key", "Holders of its SVIDs"], authorities.iter().map(row), "")) } }
 }
 
-fn rotation(authority: &AuthorityDetails, now: i64) -> Markup {
+fn rotation(authority: &AuthorityDetails, now: i64) -> Html {
     match &*authority.status {
         "active" if authority.successor_active_at < now => badge(Tone::Warning, "due"),
         "active" => html! {
@@ -125,7 +125,7 @@ fn rotation(authority: &AuthorityDetails, now: i64) -> Markup {
     }
 }
 
-fn key(authority: &AuthorityDetails) -> Markup {
+fn key(authority: &AuthorityDetails) -> Html {
     let place = match &*authority.backend {
         "pkcs11" => "PKCS#11 token",
         "disk" => "File",
@@ -139,7 +139,7 @@ fn key(authority: &AuthorityDetails) -> Markup {
     }
 }
 
-fn held_by(authority: &AuthorityDetails, holders: &Holders, now: i64) -> Markup {
+fn held_by(authority: &AuthorityDetails, holders: &Holders, now: i64) -> Html {
     let all = match holders {
         None => return muted("Loading…"),
         Some(Err(problem)) => return muted(problem.text()),

@@ -2,7 +2,7 @@
 
 use chancery_api::chancery::cluster::v1::{Member, StatusResponse};
 use chancery_api::chancery::inspect::v1::NodeReport;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Content, health};
 use crate::chart;
@@ -44,7 +44,7 @@ pub(super) async fn nodes(context: &Context<'_>) -> Result<Content, Problem> {
     })
 }
 
-fn figures(status: &StatusResponse, now: i64) -> Markup {
+fn figures(status: &StatusResponse, now: i64) -> Html {
     let health = health::of(status);
     let leader = status
         .members
@@ -96,7 +96,7 @@ fn figures(status: &StatusResponse, now: i64) -> Markup {
     ])
 }
 
-fn members(status: &StatusResponse, reports: &[NodeReport]) -> Markup {
+fn members(status: &StatusResponse, reports: &[NodeReport]) -> Html {
     let newest = status
         .members
         .iter()

@@ -6,7 +6,7 @@ use chancery_api::chancery::department::v1::departments_client::DepartmentsClien
 use chancery_api::chancery::department::v1::{
     Department, DepartmentName, ListDepartmentsRequest, ListDepartmentsResponse,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Content, Page, estate, identities};
 use crate::context::{Context, Problem};
@@ -100,7 +100,7 @@ pub(super) async fn all(context: &Context<'_>) -> Result<ListDepartmentsResponse
         .await
 }
 
-async fn roles(context: &Context<'_>, department: &str) -> Result<Markup, Problem> {
+async fn roles(context: &Context<'_>, department: &str) -> Result<Html, Problem> {
     let request = ListBindingsRequest {
         department: department.to_owned(),
     };
@@ -136,7 +136,7 @@ fn scope(department: &Department) -> &str {
     }
 }
 
-fn state(department: &Department) -> Markup {
+fn state(department: &Department) -> Html {
     match department.suspended {
         true => badge(Tone::Bad, "suspended"),
         false => badge(Tone::Good, "active"),
@@ -144,7 +144,7 @@ fn state(department: &Department) -> Markup {
 }
 
 /// In the order of [`USES`].
-fn uses(department: &Department) -> [Markup; 3] {
+fn uses(department: &Department) -> [Html; 3] {
     let (usage, limits) = (
         department.usage.clone().unwrap_or_default(),
         department.limits.clone().unwrap_or_default(),
@@ -162,7 +162,7 @@ fn uses(department: &Department) -> [Markup; 3] {
     ]
 }
 
-fn limits(department: &Department) -> Markup {
+fn limits(department: &Department) -> Html {
     let limits = department.limits.clone().unwrap_or_default();
     let list = |values: &[String]| {
         if values.is_empty() {

@@ -4,7 +4,7 @@ use chancery_admin_client::in_tree_order;
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{Child, ClusterReport, ListChildrenRequest};
 use futures::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Content, Page, departments, health, upkeep};
 use crate::context::{Context, Problem};
@@ -98,7 +98,7 @@ pub(super) fn rows_of(reports: &[ClusterReport]) -> impl Iterator<Item = Row> {
     })
 }
 
-pub(super) fn table(rows: &[Row], now: i64, if_empty: &str) -> Markup {
+pub(super) fn table(rows: &[Row], now: i64, if_empty: &str) -> Html {
     let row = |row: &Row| {
         let report = &row.report;
         let known = |count: u64| {
@@ -299,7 +299,7 @@ fn joined(mut answers: Vec<Answer>) -> Vec<Row> {
     rows
 }
 
-fn totals(rows: &[Row], now: i64) -> Markup {
+fn totals(rows: &[Row], now: i64) -> Html {
     let reports = || rows.iter().map(|row| &row.report);
     let sum = |count: fn(&ClusterReport) -> u64| reports().map(count).fold(0, u64::saturating_add);
     let troubled = rows.iter().filter(|row| tone(row) >= Tone::Warning).count() as u64;

@@ -1,7 +1,7 @@
 //! An audit event as a row: who, did what, to what. Its values are behind a click.
 
 use chancery_admin_client::{AuditEvent, text};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::Page;
@@ -24,7 +24,7 @@ const HIDDEN: [&str; 11] = [
     "previous_index",
 ];
 
-pub(super) fn row(context: &Context<'_>, event: &AuditEvent) -> [Markup; 4] {
+pub(super) fn row(context: &Context<'_>, event: &AuditEvent) -> [Html; 4] {
     let (fields, time) = (&event.fields, text::rfc3339(event.time));
     let (before, after) = (&fields["before"], &fields["after"]);
     let who =
@@ -97,7 +97,7 @@ fn action(fields: &Value) -> String {
 }
 
 /// Nothing for an empty value.
-fn shown(name: &str, value: &Value) -> Markup {
+fn shown(name: &str, value: &Value) -> Html {
     let text = match (value, value.as_i64()) {
         (Value::Null, _) => String::new(),
         (Value::String(text), _) => text.clone(),

@@ -7,7 +7,7 @@ use chancery_api::chancery::cluster::v1::{Condition, Member, StatusRequest, Stat
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use chancery_api::chancery::inspect::v1::{GetActivityRequest, GetActivityResponse};
 use chancery_conditions::catalogue;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::context::{Context, Problem};
 use crate::html::{Tone, badge, moment, prose};
@@ -85,7 +85,7 @@ pub(super) fn next_expiry(status: &StatusResponse) -> i64 {
 pub(super) fn conditions<'a>(
     all: impl IntoIterator<Item = (&'a str, &'a Condition)>,
     now: i64,
-) -> Markup {
+) -> Html {
     let mut kinds = BTreeMap::<_, (&Condition, Causes<'_>)>::new();
     for (cluster, found) in all {
         let (_, causes) = kinds
@@ -99,7 +99,7 @@ pub(super) fn conditions<'a>(
     }
 }
 
-fn condition(condition: &Condition, causes: &Causes<'_>, now: i64) -> Markup {
+fn condition(condition: &Condition, causes: &Causes<'_>, now: i64) -> Html {
     // Reports of downstream clusters leave out the remedy.
     let kind = catalogue::of_server().find(|kind| kind.name == condition.name);
     let (remedy, runbook) = match kind {

@@ -6,7 +6,7 @@ use chancery_api::chancery::inspect::v1::{
     EntryDetails, Filter, GetIdentityRequest, ListEntriesResponse, SearchRequest,
 };
 use chancery_api::spire::api::types::Entry;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Content, Page, agents, audit};
 use crate::context::{Caller, Context, Problem};
@@ -144,7 +144,7 @@ pub(super) fn filter_of(only: &str, department: &str) -> Option<Filter> {
     (filter != Filter::default()).then_some(filter)
 }
 
-pub(super) fn table(context: &Context<'_>, entries: &[EntryDetails], if_empty: &str) -> Markup {
+pub(super) fn table(context: &Context<'_>, entries: &[EntryDetails], if_empty: &str) -> Html {
     let row = |details: &EntryDetails| {
         let entry = details.entry.as_ref()?;
         Some([
@@ -162,12 +162,12 @@ pub(super) fn table(context: &Context<'_>, entries: &[EntryDetails], if_empty: &
     )
 }
 
-pub(super) fn link(context: &Context<'_>, id: &str) -> Markup {
+pub(super) fn link(context: &Context<'_>, id: &str) -> Html {
     html! { a href=(context.link(Page::Identity, &[("id", id)])) { (html::spiffe_id(id)) } }
 }
 
 /// Says so if a list is only the beginning.
-pub(super) fn left_out(shown: usize, all: u64) -> Markup {
+pub(super) fn left_out(shown: usize, all: u64) -> Html {
     html! { @if all > shown as u64 { (html::empty(&format!("These are the first {shown} of {}.", html::number(all)))) } }
 }
 
@@ -187,7 +187,7 @@ fn names_host(details: &EntryDetails) -> bool {
     })
 }
 
-fn parent(context: &Context<'_>, entry: &Entry) -> Markup {
+fn parent(context: &Context<'_>, entry: &Entry) -> Html {
     let id = text::id(entry.parent_id.as_ref());
     match entry.parent_id.as_ref().map_or("", |id| &id.path) {
         "/spire/server" => html::muted("server (node alias)"),
@@ -196,7 +196,7 @@ fn parent(context: &Context<'_>, entry: &Entry) -> Markup {
     }
 }
 
-fn marks(entry: &Entry, now: i64) -> Markup {
+fn marks(entry: &Entry, now: i64) -> Html {
     let marks = [
         (entry.admin, Tone::Warning, "admin"),
         (entry.downstream, Tone::Plain, "downstream"),
@@ -210,7 +210,7 @@ fn marks(entry: &Entry, now: i64) -> Markup {
     html! { @for (applies, tone, text) in marks { @if applies { (badge(tone, text)) " " } } }
 }
 
-fn facts(context: &Context<'_>, details: &EntryDetails, entry: &Entry) -> Markup {
+fn facts(context: &Context<'_>, details: &EntryDetails, entry: &Entry) -> Html {
     let ttl = |seconds: i32| {
         if seconds == 0 {
             "default".to_owned()

@@ -14,7 +14,7 @@ mod locks;
 mod swarms;
 mod upkeep;
 
-use maud::Markup;
+use maud::Html;
 
 use crate::context::{Caller, Context, Problem};
 
@@ -43,7 +43,7 @@ pub(crate) struct Content {
     pub(crate) heading: Option<String>,
     /// One line below the heading.
     pub(crate) summary: String,
-    pub(crate) body: Markup,
+    pub(crate) body: Html,
     /// Commands that print the same.
     pub(crate) commands: Vec<String>,
 }

@@ -9,7 +9,7 @@ use chancery_api::chancery::swarm::v1::{
 };
 use chancery_identity::swarm::is_user;
 use futures::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Content, Page, identities};
 use crate::context::{Context, Problem};
@@ -152,14 +152,14 @@ async fn get(context: &Context<'_>, name: &str) -> Result<(Swarm, Template), Pro
     Ok((swarm, template))
 }
 
-fn state(is_revoked: bool) -> Markup {
+fn state(is_revoked: bool) -> Html {
     match is_revoked {
         true => badge(Tone::Bad, "revoked"),
         false => badge(Tone::Good, "active"),
     }
 }
 
-fn reserved(swarm: &Swarm, template: &Template, now: i64) -> Markup {
+fn reserved(swarm: &Swarm, template: &Template, now: i64) -> Html {
     let quotas = swarm.quotas.iter().filter(|quota| quota.until > now);
     meter(
         quotas.map(|quota| u64::from(quota.live)).sum(),
@@ -173,7 +173,7 @@ fn below<'a>(template: &Template, id: &'a str) -> impl Iterator<Item = &'a str> 
     id.split('/').skip(3 + template.prefix.matches('/').count())
 }
 
-fn tasks(context: &Context<'_>, template: &Template, identities: &[LiveIdentity]) -> Markup {
+fn tasks(context: &Context<'_>, template: &Template, identities: &[LiveIdentity]) -> Html {
     let mut tasks = BTreeMap::<_, Vec<_>>::new();
     for identity in identities {
         tasks
@@ -212,7 +212,7 @@ fn tasks(context: &Context<'_>, template: &Template, identities: &[LiveIdentity]
 }
 
 /// They are sorted by SPIFFE ID, so children follow their parent.
-fn tree(template: &Template, identities: &[LiveIdentity], now: i64) -> Markup {
+fn tree(template: &Template, identities: &[LiveIdentity], now: i64) -> Html {
     let row = |identity: &LiveIdentity| {
         let depth = below(template, &identity.spiffe_id)
             .skip(1)

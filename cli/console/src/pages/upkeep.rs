@@ -7,7 +7,7 @@ use chancery_api::chancery::inspect::v1::{SearchRequest, inspect_client::Inspect
 use chancery_api::chancery::invite::v1::ListInvitationsRequest;
 use chancery_api::chancery::invite::v1::invitations_client::InvitationsClient;
 use chancery_base::environment::Stopwatch;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Page, health, identities};
 use crate::context::{Context, Problem};
@@ -18,10 +18,10 @@ const LIFETIME: Duration = Duration::from_secs(10);
 const NAMES_MAX: usize = 3;
 
 /// A value, and the remark below it.
-type Figure = Result<(Markup, String), Problem>;
+type Figure = Result<(Html, String), Problem>;
 
 /// `None` if the cluster does not answer or the user has no role; the page reports that already.
-pub(super) async fn figures(context: &Context<'_>) -> Option<Markup> {
+pub(super) async fn figures(context: &Context<'_>) -> Option<Html> {
     context.caller().await.ok()?;
     let cache = &context.cluster().upkeep;
     let known = cache.borrow().clone();
@@ -89,7 +89,7 @@ async fn backup(context: &Context<'_>) -> Figure {
 }
 
 /// The number of items on the first page of a list, and the first few names.
-fn summary(mut names: Vec<String>, next_page_token: &str) -> (Markup, String) {
+fn summary(mut names: Vec<String>, next_page_token: &str) -> (Html, String) {
     let count = html! { @if !next_page_token.is_empty() { "more than " } (names.len()) };
     let more = if names.len() > NAMES_MAX { ", …" } else { "" };
     names.truncate(NAMES_MAX);

@@ -1,6 +1,6 @@
 //! What a chain of CAs allows below it: depth, names and usages.
 //!
-//! Verifiers read some constraints differently. A test compares these rules with OpenSSL 3, Go and Java 17.
+//! Verifiers read some constraints differently. A test compares these rules with OpenSSL 3, Go and Java.
 
 use std::fmt;
 

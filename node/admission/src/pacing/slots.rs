@@ -177,7 +177,7 @@ impl Slots {
         let next = |in_use| (in_use < self.capacity).then_some(in_use + 1);
         let in_use = self
             .in_use
-            .fetch_update(Ordering::AcqRel, Ordering::Relaxed, next);
+            .try_update(Ordering::AcqRel, Ordering::Relaxed, next);
         in_use.ok().map(|before| before + 1)
     }
 

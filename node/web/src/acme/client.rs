@@ -69,7 +69,7 @@ impl HttpClient for AcmeClient {
         let client = self.clone();
         Box::pin(async move {
             let (head, body) = request.into_parts();
-            let body = body.collect().await.map_err(|e| Error::Other(e.into()))?;
+            let Ok(body) = body.collect().await;
             let request = http::Request::from_parts(head, body.to_bytes());
             let response = client.call(request).await;
             let response = response.map_err(|why| Error::Other(why.into()))?;

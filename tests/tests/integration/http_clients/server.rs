@@ -29,7 +29,9 @@ impl Identity {
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?;
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        let tls = ServerConfig::builder().with_no_client_auth();
+        let tls = ServerConfig::builder_with_provider(chancery_tls::default_provider())
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth();
         Ok(Self {
             tls: tls.with_single_cert(vec![certificate.der().clone()], key)?,
             pem: certificate.pem(),
