@@ -81,13 +81,13 @@ impl Bench {
         let reserved = Ports::reserve()?;
         let ports = Vec::from_iter((reserved.first()..).take(count * 3));
         let mut nodes = Vec::new();
-        for ports in ports.chunks_exact(3) {
+        for &ports in ports.as_chunks::<3>().0 {
             let home = root.join(format!("node-{}", nodes.len() + 1));
             fs::create_dir(&home)?;
             nodes.push(Node {
                 steering: Steering::new(&home)?,
                 home,
-                ports: [ports[0], ports[1], ports[2]],
+                ports,
                 process: None,
             });
         }

@@ -36,7 +36,7 @@ fn now() -> anyhow::Result<i64> {
 fn csr() -> anyhow::Result<Vec<u8>> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.subject_alt_names = vec![SanType::URI(WORKLOAD.try_into()?)];
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     Ok(params.serialize_request(&key)?.der().to_vec())
 }
 

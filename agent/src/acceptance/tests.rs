@@ -36,7 +36,7 @@ fn params((start, end): (i64, i64)) -> CertificateParams {
 }
 
 fn key() -> KeyPair {
-    KeyPair::generate().unwrap()
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()
 }
 
 fn public(key: &KeyPair) -> PublicKey {

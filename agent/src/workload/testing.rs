@@ -165,7 +165,7 @@ fn root() -> X509Authority {
 impl Default for Host {
     fn default() -> Self {
         let domain = TrustDomain::parse("example.org").expect("a name");
-        let key = rcgen::KeyPair::generate().expect("a key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let key = rcgen::PublicKeyData::subject_public_key_info(&key);
         let authority = JwtAuthority::new(&key, KEY_ID.into(), i64::MAX, false);
         let bundle = Bundle {

@@ -135,7 +135,7 @@ mod tests {
 
     #[allow(clippy::disallowed_methods, reason = "keys of a test")]
     fn domain(name: &str) -> Domain {
-        let key = rcgen::KeyPair::generate().expect("a key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let spki = rcgen::PublicKeyData::subject_public_key_info(&key);
         let pkcs8 = key.serialize_der();
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &pkcs8);

@@ -41,7 +41,7 @@ pub(crate) type Pair = (String, String);
 impl WorkloadApi {
     /// Starts without an identity.
     pub(crate) fn start(socket: &Path) -> anyhow::Result<Self> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::new(Vec::new())?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let mut new = Self {
@@ -86,7 +86,7 @@ impl WorkloadApi {
     /// Issues a new certificate with a new key to current and later subscribers.
     pub(crate) fn renew(&mut self) -> anyhow::Result<Pair> {
         let id = "spiffe://example.org/workload";
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::new(Vec::new())?;
         params.subject_alt_names = vec![SanType::URI(id.try_into()?)];
         let certificate = params.signed_by(&key, &self.issuer)?.der().to_vec();

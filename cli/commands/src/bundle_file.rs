@@ -215,7 +215,7 @@ mod tests {
     fn root() -> String {
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         params.self_signed(&key).unwrap().pem()
     }
 
@@ -242,7 +242,7 @@ mod tests {
         let mut bundle = read(root().as_bytes(), Form::Pem, "other.org").unwrap();
         bundle.sequence_number = 7;
         bundle.refresh_hint = 60;
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         bundle.wit_authorities.push(WitKey {
             public_key: rcgen::PublicKeyData::subject_public_key_info(&key),
             key_id: "wit-1".into(),
@@ -261,7 +261,9 @@ mod tests {
                 "unable to parse bundle data: no PEM blocks"
             );
         }
-        let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         assert_eq!(
             read_error(&key, Form::Pem, "other.org"),
             "unable to parse bundle data: expected block type \"CERTIFICATE\"; got \"PRIVATE KEY\""
@@ -294,7 +296,7 @@ mod tests {
     fn read_unusable_root_is_ignored_and_named() {
         const V1: &str = include_str!("../../../tests/vectors/x509-v1-root.pem");
         let root = root();
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = rcgen::CertificateParams::default();
         params
             .distinguished_name

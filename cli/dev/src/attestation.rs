@@ -58,11 +58,12 @@ pub(crate) fn ca(setup: &Setup) -> PathBuf {
 pub(crate) fn write_certificates(setup: &Setup, departments: &[Cluster]) -> anyhow::Result<()> {
     let mut root = parameters("chancery dev", KeyUsagePurpose::KeyCertSign);
     root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let root = CertifiedIssuer::self_signed(root, KeyPair::generate()?)?;
+    let root =
+        CertifiedIssuer::self_signed(root, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?;
     write(&ca(setup), &root.pem())?;
     let nodes = departments.iter().flat_map(Cluster::node_credentials);
     for credential in nodes.chain([Credential::agent()]) {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut leaf = parameters(&credential.name, KeyUsagePurpose::DigitalSignature);
         leaf.is_ca = IsCa::ExplicitNoCa;
         let certificate = leaf.signed_by(&key, &root)?;

@@ -36,8 +36,9 @@ pub(crate) fn file(setup: &Setup, name: &str) -> PathBuf {
 pub(crate) fn write_certificate(setup: &Setup) -> anyhow::Result<()> {
     let mut root = parameters("chancery dev issuer", KeyUsagePurpose::KeyCertSign);
     root.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    let root = CertifiedIssuer::self_signed(root, KeyPair::generate()?)?;
-    let key = KeyPair::generate()?;
+    let root =
+        CertifiedIssuer::self_signed(root, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut leaf = parameters("localhost", KeyUsagePurpose::DigitalSignature);
     leaf.is_ca = IsCa::ExplicitNoCa;
     leaf.use_authority_key_identifier_extension = true;

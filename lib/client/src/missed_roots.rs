@@ -179,7 +179,11 @@ mod tests {
         let mut params = CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.not_after = date_time_ymd(2030, 1, 20);
-        CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+        CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        )
+        .unwrap()
     }
 
     #[test]
@@ -216,7 +220,10 @@ mod tests {
             params.not_before = date_time_ymd(2030, 1, valid.start);
             params.not_after = date_time_ymd(2030, 1, valid.end);
             let leaf = params
-                .signed_by(&KeyPair::generate().unwrap(), issuer)
+                .signed_by(
+                    &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+                    issuer,
+                )
                 .unwrap();
             let verifier = ValidSince {
                 trust: Trust {

@@ -19,7 +19,7 @@ use chancery_identity::csr::Csr;
 use criterion::{Criterion, criterion_group, criterion_main};
 
 fn check(criterion: &mut Criterion) {
-    let pair = rcgen::KeyPair::generate().unwrap();
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let request = rcgen::CertificateParams::default().serialize_request(&pair);
     let der = request.unwrap().der().to_vec();
     let mut group = criterion.benchmark_group("csr_check");

@@ -108,7 +108,11 @@ fn run_of_entry(entry: &Entry) -> Option<&str> {
     let run = run_of_host(&entry.parent_id.as_ref()?.path, tokens::AGENT_PATH)?;
     let path = &entry.spiffe_id.as_ref()?.path;
     let user = format!("user:{}", path.strip_prefix(&format!("/load/{run}/"))?);
-    Some(run).filter(|_| entry.selectors.iter().any(|s| s.value == user))
+    entry
+        .selectors
+        .iter()
+        .any(|s| s.value == user)
+        .then_some(run)
 }
 
 fn run_of_agent(agent: &Agent) -> Option<&str> {

@@ -141,7 +141,7 @@ fn certify(ca: &Issuer<'_, KeyPair>, name: String) -> Result<Holder, Status> {
     let failed = |why: &dyn std::fmt::Display| {
         Status::internal(format!("cannot create the certificate of a host: {why}"))
     };
-    let key = KeyPair::generate().map_err(|e| failed(&e))?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| failed(&e))?;
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

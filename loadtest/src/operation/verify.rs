@@ -128,12 +128,19 @@ mod tests {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+        CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        )
+        .unwrap()
     }
 
     #[test]
     fn verify_with_another_id_key_or_signer_fails() {
-        let (trusted, key) = (authority(), KeyPair::generate().unwrap());
+        let (trusted, key) = (
+            authority(),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        );
         let verifier = Verifier::X509(Trust {
             trust_domain: TrustDomain::parse("example.org").unwrap(),
             roots: vec![trusted.der().to_vec()],

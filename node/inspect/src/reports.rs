@@ -81,10 +81,10 @@ impl Reports {
     async fn sample(&self) {
         let clock = self.state.consensus().clock();
         let mut ticks = environment::ticks(&**clock, PERIOD);
-        for number in 1.. {
+        for number in (1..=PRUNE_EVERY).cycle() {
             let totals = chancery_telemetry::activity::totals();
             self.activity().add(clock.boottime(), totals);
-            if number % PRUNE_EVERY == 0 {
+            if number == PRUNE_EVERY {
                 self.contacts.prune();
             }
             ticks.tick().await;

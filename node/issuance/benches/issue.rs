@@ -108,7 +108,7 @@ impl Fixture {
 }
 
 fn request() -> Vec<u8> {
-    let pair = rcgen::KeyPair::generate().unwrap();
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let request = rcgen::CertificateParams::default().serialize_request(&pair);
     request.unwrap().der().to_vec()
 }

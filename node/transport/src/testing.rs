@@ -168,7 +168,7 @@ fn ca_params(trust_domain: &str) -> CertificateParams {
 impl TestCa {
     /// A root CA of `trust_domain`.
     pub fn new(trust_domain: &str) -> Self {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         Self {
             issuer: CertifiedIssuer::self_signed(ca_params(trust_domain), key).unwrap(),
         }
@@ -187,7 +187,7 @@ impl TestCa {
     }
 
     fn certify(&self, params: CertificateParams) -> Self {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         Self {
             issuer: CertifiedIssuer::signed_by(params, key, &self.issuer).unwrap(),
         }
@@ -211,7 +211,7 @@ impl TestCa {
         params.serial_number = Some(SerialNumber::from(serial));
         params.not_before = rcgen::date_time_ymd(2021, 1, 1);
         params.not_after = rcgen::date_time_ymd(end_year, 1, 1);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         TestLeaf {
             certificate: certificate.der().clone(),

@@ -137,7 +137,7 @@ pub(crate) mod tests {
 
     /// A key set whose bundle has these keys, the oldest first. Those with a status are own keys.
     pub(crate) fn key_set(keys: &[(&str, Option<AuthorityStatus>)], own_keys_only: bool) -> KeySet {
-        let public_key = rcgen::KeyPair::generate()
+        let public_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
             .unwrap()
             .subject_public_key_info();
         let mut bundle = Bundle::new(TrustDomain::parse("example.org").unwrap());

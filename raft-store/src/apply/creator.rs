@@ -188,8 +188,10 @@ pub(super) fn end_unauthorized(
         return Ok(());
     }
     for token in txn.join_tokens()? {
-        let department =
-            Some(token.department.as_str()).filter(|_| token.enrolled_department().is_none());
+        let department = token
+            .enrolled_department()
+            .is_none()
+            .then_some(token.department.as_str());
         if let Some(creator) = token
             .creator
             .as_ref()

@@ -153,7 +153,10 @@ impl<'a> Bench<'a> {
             runs,
             folder: tempfile::tempdir()?,
         };
-        let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
+        let (key, mut params) = (
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+            CertificateParams::default(),
+        );
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         std::fs::write(bench.ca(), params.self_signed(&key)?.pem())?;

@@ -139,14 +139,14 @@ pub(super) fn handshakes_signed() -> anyhow::Result<f64> {
 fn ends() -> anyhow::Result<(Arc<ServerConfig>, Arc<ClientConfig>)> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let root_key = KeyPair::generate()?;
+    let root_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let root = params.self_signed(&root_key)?;
     let issuer = Issuer::from_params(&params, &root_key);
     let mut roots = RootCertStore::empty();
     roots.add(root.der().clone())?;
     let roots = Arc::new(roots);
     let leaf = || -> anyhow::Result<_> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let params = CertificateParams::new(vec!["server".to_owned()])?;
         let certificate = params.signed_by(&key, &issuer)?;
         let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(anyhow::Error::msg)?;

@@ -144,7 +144,6 @@ async fn workload_api_with_one_dns_name_while_nodes_are_killed_keeps_svids_valid
     kill_in_turn(cluster, host).await
 }
 
-#[allow(clippy::print_stdout, reason = "prints the counts")]
 async fn kill_in_turn(mut cluster: Cluster, host: Host) -> anyhow::Result<()> {
     let uid = rustix::process::geteuid().as_raw();
     let entry = |n: usize| types::Entry {

@@ -78,10 +78,6 @@ async fn sds_thousands_of_streams_use_bounded_memory_and_update_promptly() -> an
 }
 
 /// `subscribe` opens a stream on a new connection.
-#[expect(
-    clippy::print_stdout,
-    reason = "the figures of docs/contributing/measurements.md"
-)]
 async fn measure(
     memory_max: u64,
     subscribe: impl AsyncFn(Channel) -> anyhow::Result<Updates>,

@@ -121,7 +121,7 @@ struct Authority {
 
 impl Authority {
     fn of(trust_domain: &str) -> anyhow::Result<Self> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::new(Vec::new())?;
         params.distinguished_name = DistinguishedName::new();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -136,7 +136,7 @@ impl Authority {
     }
 
     fn svid(&self, id: &str) -> anyhow::Result<ClientIdentity> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut leaf = CertificateParams::new(Vec::new())?;
         leaf.distinguished_name = DistinguishedName::new();
         leaf.subject_alt_names = vec![SanType::URI(id.try_into()?)];
@@ -156,7 +156,8 @@ impl Authority {
 
 fn jwt_key(key_id: &str, expires_at: i64) -> anyhow::Result<types::JwtKey> {
     Ok(types::JwtKey {
-        public_key: KeyPair::generate()?.subject_public_key_info(),
+        public_key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?
+            .subject_public_key_info(),
         key_id: key_id.into(),
         expires_at,
         tainted: false,

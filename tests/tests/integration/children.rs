@@ -152,7 +152,8 @@ fn attach_request(keys: &[&str]) -> AttachRequest {
 fn jwt_key(key_id: &str) -> anyhow::Result<types::JwtKey> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     Ok(types::JwtKey {
-        public_key: KeyPair::generate()?.subject_public_key_info(),
+        public_key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?
+            .subject_public_key_info(),
         key_id: key_id.into(),
         expires_at: i64::try_from(now)? + 7200,
         tainted: false,

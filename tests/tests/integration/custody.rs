@@ -26,7 +26,7 @@ fn cluster(token: &TokenServer, extra: &str) -> anyhow::Result<Cluster> {
 fn csr() -> anyhow::Result<Vec<u8>> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.subject_alt_names = vec![SanType::URI("spiffe://example.org/w".try_into()?)];
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     Ok(params.serialize_request(&key)?.der().to_vec())
 }
 

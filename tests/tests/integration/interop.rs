@@ -110,7 +110,6 @@ async fn check_consistent(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[allow(clippy::print_stdout, reason = "tests print what they measured")]
 async fn every_method_matches_recorded_spire_answers() -> anyhow::Result<()> {
     let (cluster, ca) = cluster("")?;
     let vectors = root().join("tests/vectors");
@@ -133,7 +132,6 @@ async fn every_method_matches_recorded_spire_answers() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[allow(clippy::print_stdout, reason = "tests print what they measured")]
 async fn agent_protocol_across_three_nodes_returns_valid_svids() -> anyhow::Result<()> {
     let (cluster, ca) = cluster("")?;
     let command = bin_dir()?.join("chancery").display().to_string();
@@ -146,7 +144,6 @@ async fn agent_protocol_across_three_nodes_returns_valid_svids() -> anyhow::Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[allow(clippy::print_stdout, reason = "tests print what they measured")]
 async fn bad_input_returns_expected_error_and_keeps_state() -> anyhow::Result<()> {
     let (cluster, ca) = cluster("enable_wit_svids = true\n")?;
     // The program compares the state before and after each method.

@@ -213,7 +213,6 @@ async fn until_killed(bench: &mut Bench, index: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[expect(clippy::print_stdout, reason = "tests print what they measured")]
 fn show(what: &str, times: &[(&str, Duration)], [orphans, replaced]: [usize; 2]) {
     let times: Vec<_> = times
         .iter()

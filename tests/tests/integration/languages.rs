@@ -191,7 +191,6 @@ async fn replace_authorities(cluster: &Cluster, workloads: &mut Workloads) -> an
     Ok(())
 }
 
-#[allow(clippy::print_stdout, reason = "tests print what they measured")]
 async fn trust_each_other_in(mode: &str) -> anyhow::Result<()> {
     let cluster = Cluster::start(&Options {
         nodes: 1,

@@ -17,7 +17,6 @@ fn quiet() -> Control {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "tests print what they measured")]
 fn print_duration(what: &str, took: Duration) {
     println!("{what}: {} ms", took.as_millis());
 }

@@ -44,7 +44,6 @@ async fn until_all_sign(cluster: &Cluster, chain: usize) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[allow(clippy::print_stdout, reason = "tests print what they measured")]
 async fn downstream_without_parent_signs_until_ca_expires() -> anyhow::Result<()> {
     // The parent is down for the whole life of the CA certificate except this many seconds.
     let (life, rest) = if long() { (600, 60) } else { (80, 35) };

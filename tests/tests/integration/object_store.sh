@@ -75,6 +75,7 @@ stolen_server() {
     eventually prints 'Holds.* 2 members' verify
     lacks 'by node 3' verify
 
+    mkdir old
     chancery backup full -config 1/chancery.toml -directory old
     chancery backup recovery-key -replace -config 1/chancery.toml -file current
     at 1 entry delete -entryID kept
@@ -92,6 +93,7 @@ survivor_and_mistake() {
     two_more
     at 1 entry create -entryID doomed -parentID "$S/web" -spiffeID "$S/doomed" -selector unix:uid:1
     eventually prints "Holds.* 1 entry.* 3 members" verify
+    mkdir old
     chancery backup full -config 1/chancery.toml -directory old
     stop 3
     local from=$(($(date +%s) + 2))

@@ -223,7 +223,8 @@ async fn oidc_key_set_of_80_keys_warns_until_it_has_own_keys_only() -> anyhow::R
         anyhow::Ok(conditions.contains("oidc_key_set_large"))
     };
 
-    let public_key = rcgen::KeyPair::generate()?.subject_public_key_info();
+    let public_key =
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.subject_public_key_info();
     let other = |at: usize| JwtKey {
         public_key: public_key.clone(),
         key_id: format!("other-{at}"),

@@ -69,7 +69,8 @@ impl Lagging {
     /// The SPIFFE ID that the follower returns for the entry by a method.
     async fn id_by(&self, method: &str) -> anyhow::Result<String> {
         let (channel, entry_id) = (self.follower.clone(), ENTRY.to_owned());
-        let public_key = rcgen::KeyPair::generate()?.subject_public_key_info();
+        let public_key =
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.subject_public_key_info();
         let refused = |status| anyhow::anyhow!("{status:?}");
         Ok(match method {
             "csr" => {
@@ -263,7 +264,7 @@ async fn batch_new_x509svid_csr_with_another_id_fails_only_for_changed_entry() -
         ("recreated", Some(new), Code::Ok),
         ("recreated", None, Code::Ok),
     ];
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = Vec::new();
     for (entry, uri, _) in cases {
         let mut csr = rcgen::CertificateParams::default();

@@ -114,7 +114,8 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     one.run(&pages.block(rotation, "chancery localauthority x509 revoke")?)?;
     let published = AppendBundleRequest {
         jwt_authorities: vec![types::JwtKey {
-            public_key: KeyPair::generate()?.subject_public_key_info(),
+            public_key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?
+                .subject_public_key_info(),
             key_id: "downstream".into(),
             expires_at: 4_000_000_000,
             tainted: false,

@@ -57,7 +57,7 @@ fn request(
             .subject_alt_names
             .push(SanType::DnsName((*name).try_into()?));
     }
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let der = params.serialize_request(&key)?.der().to_vec();
     Ok((key, der))
 }
@@ -304,7 +304,7 @@ async fn downstream_ca_is_replicated_before_response() -> anyhow::Result<()> {
         params.use_authority_key_identifier_extension = true;
         params.is_ca = rcgen::IsCa::ExplicitNoCa;
         params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature];
-        let leaf_key = KeyPair::generate()?;
+        let leaf_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let leaf = params.signed_by(&leaf_key, &issuer)?;
         openssl_verifies(
             cluster.dir(),

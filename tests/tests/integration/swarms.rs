@@ -144,7 +144,7 @@ async fn admin(node: &Node) -> anyhow::Result<SwarmsClient<Channel>> {
 
 /// An ordinary X.509-SVID.
 async fn svid(node: &Node, id: &str) -> anyhow::Result<ClientIdentity> {
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = rcgen::CertificateParams::default();
     params.subject_alt_names = vec![rcgen::SanType::URI(id.try_into()?)];
     let csr = params.serialize_request(&key)?.der().to_vec();

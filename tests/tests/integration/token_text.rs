@@ -185,7 +185,10 @@ fn hsm_check_imported_key_reports_its_fault() -> anyhow::Result<()> {
     let fixture = Fixture::new()?;
     fixture.token()?;
     let key = fixture.path("key.pem");
-    fs::write(&key, rcgen::KeyPair::generate()?.serialize_pem())?;
+    fs::write(
+        &key,
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem(),
+    )?;
     let key = key.to_str().context("a path")?;
     let label = "chancery/example/x509/1";
     let import = ["--import", key, "--token", "ca", "--label", label];

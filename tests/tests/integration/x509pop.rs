@@ -41,7 +41,10 @@ fn authority(name: &str) -> anyhow::Result<(CertificateParams, KeyPair)> {
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    Ok((params, KeyPair::generate()?))
+    Ok((
+        params,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    ))
 }
 
 fn leaf(name: &str) -> anyhow::Result<CertificateParams> {
@@ -74,7 +77,11 @@ impl Pki {
     }
 
     fn p256(&self, params: &CertificateParams) -> anyhow::Result<Identity> {
-        self.issue(params, &KeyPair::generate()?, Key::P256)
+        self.issue(
+            params,
+            &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+            Key::P256,
+        )
     }
 }
 
@@ -436,7 +443,7 @@ async fn reattest_ban_and_evict(site: &Site) -> anyhow::Result<()> {
 }
 
 async fn renewed_certificate_of_a_locked_host(site: &Site) -> anyhow::Result<()> {
-    let pair = KeyPair::generate()?;
+    let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = |name| site.pki.issue(&leaf(name)?, &pair, Key::P256);
     let stolen = site.attest(0, certificate("Stolen")?, None).await??;
     let id = &stolen.agent.svid.id;

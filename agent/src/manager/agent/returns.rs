@@ -96,8 +96,7 @@ impl Agent {
         }
         let svid = self.svid();
         // A key manager is meant to keep all keys off the disk.
-        let store =
-            Some(&self.store).filter(|_| self.config.keys == Keys::Disk && !svid.key.is_empty());
+        let store = (self.config.keys == Keys::Disk && !svid.key.is_empty()).then_some(&self.store);
         let call = lasting_key::read_window(&self.servers, store, &svid.id);
         let seconds = match tokio::time::timeout(WINDOW_TIMEOUT, call).await {
             Ok(Ok(seconds)) => {

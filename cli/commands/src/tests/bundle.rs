@@ -290,9 +290,8 @@ fn bundle_set_failed_status_is_an_error() {
         outcome.err,
         "Error: failed to set federated bundle: failed to set\n"
     );
-    // As with SPIRE, JSON output contains the failure and the verb succeeds.
     let outcome = run(" -output json");
-    assert!(outcome.success);
+    assert!(!outcome.success);
     assert_eq!(
         outcome.out,
         "{\"results\":[{\"status\":{\"code\":13,\"message\":\"failed to set\"}}]}\n"
@@ -397,7 +396,7 @@ fn bundle_wrong_flags_return_spire_s_errors() {
 fn bundle_append_spiffe_format_sends_wit_keys() {
     let (mut with_key, _) = bundle("example.org");
     let before = with_key.clone();
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     with_key.wit_authorities = vec![chancery_api::spire::api::types::WitKey {
         public_key: rcgen::PublicKeyData::subject_public_key_info(&key),
         key_id: "wit-1".into(),

@@ -65,7 +65,7 @@ impl Cluster {
         let mut params = params("spiffe://example.org", "root");
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let root = params.self_signed(&key).unwrap();
         let discovery = GetDiscoveryResponse {
             trust_domain: "example.org".into(),
@@ -102,7 +102,7 @@ impl Cluster {
             .block_on(TcpListener::bind("127.0.0.1:0"))
             .unwrap();
         let (svid, svid_key) = self.svid("spiffe://example.org/spire/server");
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let own = CertificateParams::default().self_signed(&key).unwrap();
         let node = Arc::new(FakeNode {
             address: listener.local_addr().unwrap().to_string(),
@@ -152,7 +152,7 @@ impl Cluster {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         (
             params.signed_by(&key, &self.issuer).unwrap().der().to_vec(),
             key,

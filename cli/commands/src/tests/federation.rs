@@ -164,7 +164,7 @@ fn federation_create_failures_follow_successes() {
         )
     );
     let outcome = server.run_with_input("federation create -data - -output json", &json);
-    assert!(outcome.success, "{}", outcome.err);
+    assert!(!outcome.success);
     assert!(
         outcome
             .out
@@ -202,7 +202,7 @@ fn federation_create_file_includes_bundles() {
     let path = folder.path().join("relationships.json");
     std::fs::write(&path, file.to_string()).unwrap();
     let server = FakeServer::start([created(&[])]);
-    let outcome = server.run(&format!("federation create -data {}", path.display()));
+    let outcome = server.run_as_spire(&format!("federation create -data {}", path.display()));
     assert!(outcome.success, "{}", outcome.err);
     let request: BatchCreateFederationRelationshipRequest = server.request(0);
     let bundles: Vec<_> = request

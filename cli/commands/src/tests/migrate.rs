@@ -553,7 +553,7 @@ fn migrate_data_same_server_or_other_trust_domain_fails() {
 #[test]
 fn migrate_trust_exchanges_untainted_authorities() {
     let authority = || {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.self_signed(&key).unwrap().der().to_vec()

@@ -197,7 +197,7 @@ fn swarm_revoke_agent_by_its_segment_sends_the_whole_id() {
 }
 
 #[test]
-fn swarm_revoke_task_without_identities_warns() {
+fn swarm_revoke_task_without_identities_fails() {
     let listed = |identities| {
         let page = ListIdentitiesResponse {
             identities,
@@ -205,14 +205,14 @@ fn swarm_revoke_task_without_identities_warns() {
         };
         Answer::ok(LIST, &page)
     };
-    for (page, warns) in [
+    for (page, fails) in [
         (listed(vec![]), true),
         (listed(vec![live(SUPERVISOR, "one", "a")]), false),
         (Answer::refusal(LIST, 14, "no quorum"), false),
     ] {
         let server = FakeServer::start([Answer::ok(REVOKE, &RevokeResponse::default()), page]);
         let outcome = server.run("swarm revoke research -task one");
-        assert!(outcome.success, "{}", outcome.err);
-        assert_eq!(outcome.err.contains("check its name"), warns);
+        assert_eq!(outcome.success, !fails, "{}", outcome.err);
+        assert_eq!(outcome.err.contains("add -unknown"), fails);
     }
 }

@@ -190,7 +190,7 @@ async fn untrusted_server() -> (String, JoinSet<()>) {
 #[tokio::test]
 async fn is_stranger_is_true_only_if_every_server_has_an_unknown_ca() {
     let (address, _serving) = untrusted_server().await;
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let params = rcgen::CertificateParams::new(Vec::new()).expect("parameters");
     let root = params.self_signed(&key).expect("a certificate");
     let trust = Trust::from_pem("example.org", root.pem()).expect("a root");

@@ -249,7 +249,7 @@ fn bmp(bytes: &[u8]) -> Option<String> {
         return None;
     }
     let bytes = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes);
-    let points = bytes.chunks_exact(2);
+    let points = bytes.as_chunks::<2>().0.iter();
     points
         .map(|pair| {
             let point = u32::from(pair[0]) << 8 | u32::from(pair[1]);

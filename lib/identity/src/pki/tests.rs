@@ -98,7 +98,7 @@ fn parse_long_serial_is_refused() {
     let with = |octets: usize| {
         let mut params = rcgen::CertificateParams::default();
         params.serial_number = Some(rcgen::SerialNumber::from(vec![0x11; octets]));
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.self_signed(&key).unwrap();
         Certificate::parse(certificate.der()).map(|c| c.serial().len())
     };

@@ -602,7 +602,7 @@ fn exchanged(uris: &[&str], prefix: &str) -> Result<String, (Code, String)> {
         .iter()
         .map(|uri| rcgen::SanType::URI((*uri).try_into().unwrap()));
     params.subject_alt_names = uris.collect();
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let leaf = params.self_signed(&key).unwrap();
     let roots = Roots::Spiffe {
         authorities: Arc::new(Authorities::default()),

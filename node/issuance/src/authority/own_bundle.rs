@@ -166,12 +166,14 @@ mod tests {
     fn root() -> Vec<u8> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let pair = KeyPair::generate().unwrap();
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         params.self_signed(&pair).unwrap().der().to_vec()
     }
 
     fn key() -> Vec<u8> {
-        KeyPair::generate().unwrap().subject_public_key_info()
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .subject_public_key_info()
     }
 
     fn put(directory: &mut Directory, table: Table, key: &[u8], row: &impl Message) {

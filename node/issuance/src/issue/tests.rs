@@ -45,7 +45,7 @@ fn draw(seed: u8) -> Draw {
 
 /// A public key and its request, as an agent sends it.
 fn requested_key() -> PublicKey {
-    let pair = rcgen::KeyPair::generate().unwrap();
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let request = rcgen::CertificateParams::default()
         .serialize_request(&pair)
         .unwrap();
@@ -221,7 +221,7 @@ async fn sign_foreign_issuer_name_is_copied_exactly() {
     // attribute.
     let signer = MemorySigner::new();
     let (key, public_key) = generate(&signer, KeyType::EcP256, 5).await;
-    let upstream = rcgen::KeyPair::generate().unwrap();
+    let upstream = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::default();
     params.not_before = time::OffsetDateTime::from_unix_timestamp(NOW - DAY).unwrap();
     params.not_after = time::OffsetDateTime::from_unix_timestamp(NOW + DAY).unwrap();

@@ -216,7 +216,7 @@ fn certified(name: &str, root: Option<&Issuer>, is_ca: IsCa) -> Issuer {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.not_before = rcgen::date_time_ymd(2020, 1, 1);
     params.not_after = rcgen::date_time_ymd(2090, 1, 1);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     match root {
         Some(root) => CertifiedIssuer::signed_by(params, key, root).unwrap(),
         None => CertifiedIssuer::self_signed(params, key).unwrap(),

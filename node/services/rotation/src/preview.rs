@@ -269,8 +269,7 @@ fn disrupted(
             format!("Workloads with rights in the API: {ids}. They have none until their agents have renewed their SVIDs. Minted SVIDs must be minted again.")
         }),
         (sign_ins > 0).then(|| format!("People: all {sign_ins} sign-ins end, except the caller's. `chancery signin list` shows them; they sign in again, or need a new invitation.")),
-        Some("Hosts, servers and people that have not joined yet: all invitations and unused tokens end.".to_owned())
-            .filter(|_| directory.has_invitations_or_tokens()),
+        directory.has_invitations_or_tokens().then(|| "Hosts, servers and people that have not joined yet: all invitations and unused tokens end.".to_owned()),
         disruption::running_swarms(
             directory,
             directory.swarms().all(),

@@ -169,7 +169,7 @@ fn validate_unusable_certificates_of_endpoints_are_reported() {
     let oidc = |host: &str, until: i32| {
         let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
         params.not_after = rcgen::date_time_ymd(until, 1, 1);
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         std::fs::write(at("web.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
         std::fs::write(at("web.key"), key.serialize_pem()).unwrap();
         std::fs::set_permissions(at("web.key"), std::fs::Permissions::from_mode(0o600)).unwrap();

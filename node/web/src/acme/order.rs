@@ -85,7 +85,7 @@ pub(super) async fn order(
     if order.poll_ready(&patience).await.map_err(server)? != OrderStatus::Ready {
         return Err(OrderError::Refused(domain.clone()));
     }
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new([domain.clone()])?;
     params.distinguished_name = DistinguishedName::new();
     let request = params.serialize_request(&key)?;

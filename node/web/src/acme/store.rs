@@ -213,7 +213,7 @@ fn challenge(domain: &str, digest: &[u8]) -> Result<CertifiedKey, StoreError> {
     let failed = |error: rcgen::Error| StoreError::Challenge(error.to_string());
     let mut params = CertificateParams::new([domain.to_owned()]).map_err(failed)?;
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let certificate = params.self_signed(&key).map_err(failed)?;
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let key = any_supported_type(&key).map_err(|e| StoreError::Challenge(e.to_string()))?;

@@ -33,7 +33,11 @@ async fn each_administrative_command_at_log_level_error_has_its_event() -> anyho
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     std::fs::write(
         &root,
-        params.self_signed(&rcgen::KeyPair::generate()?)?.pem(),
+        params
+            .self_signed(&rcgen::KeyPair::generate_for(
+                &rcgen::PKCS_ECDSA_P256_SHA256,
+            )?)?
+            .pem(),
     )?;
     let root = root.display();
     let entry = format!("-entryID e1 -parentID {TD}/host -selector unix:uid:7");

@@ -27,7 +27,6 @@ async fn authorities_automatic_rotation_with_intermediates_survives_loss_of_lead
     .await
 }
 
-#[allow(clippy::print_stdout, reason = "prints the counts")]
 async fn rotate(extra: &str, certificates: usize) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&Options {
         extra,

@@ -480,7 +480,9 @@ async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()
         (5, "entry not found or not authorized")
     );
     is(format!("{SVID}/BatchNewX509SVID"));
-    let key = rcgen::PublicKeyData::subject_public_key_info(&rcgen::KeyPair::generate()?);
+    let key = rcgen::PublicKeyData::subject_public_key_info(&rcgen::KeyPair::generate_for(
+        &rcgen::PKCS_ECDSA_P256_SHA256,
+    )?);
     let keys = [(&own, &key), (&theirs, &key)];
     let signed = chancery_tests::agent::sign_keys(channel.clone(), &keys).await?;
     ensure!(signed[0].is_ok(), "its own entry was refused");

@@ -150,7 +150,8 @@ async fn sign_keys_invalid_key_is_refused_and_the_others_are_signed() -> anyhow:
     let agent = site.agent().await?;
     let entry_id = site.entry_of(&agent, "/web").await?;
     let channel = agent.connect(&site.node().api).await?;
-    let good = rcgen::KeyPair::generate()?.subject_public_key_info();
+    let good =
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.subject_public_key_info();
     let mut off_curve = good.clone();
     *off_curve.last_mut().context("an empty key")? ^= 1;
     let cases = [

@@ -110,7 +110,7 @@ async fn join_token_of_other_cluster_is_refused() -> anyhow::Result<()> {
 
 /// A valid SVID with this SPIFFE ID, signed by an unknown authority.
 fn forged(id: &str) -> anyhow::Result<Svid> {
-    let authority_key = KeyPair::generate()?;
+    let authority_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut authority = CertificateParams::new(Vec::new())?;
     authority.distinguished_name = DistinguishedName::new();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -118,7 +118,7 @@ fn forged(id: &str) -> anyhow::Result<Svid> {
     authority.subject_alt_names = vec![SanType::URI("spiffe://example.org".try_into()?)];
     let issuer = Issuer::new(authority, authority_key);
 
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut leaf = CertificateParams::new(Vec::new())?;
     leaf.distinguished_name = DistinguishedName::new();
     leaf.subject_alt_names = vec![SanType::URI(id.try_into()?)];

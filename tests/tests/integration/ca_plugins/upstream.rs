@@ -42,7 +42,7 @@ impl Upstream {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let root = params.self_signed(&key)?;
         self.write("ca.pem", (root.pem() + &key.serialize_pem()).as_bytes())?;
         Ok(hex::encode(root.der()))
@@ -59,7 +59,7 @@ impl Upstream {
     }
 
     fn add_jwt_key(&self, id: &str) -> anyhow::Result<()> {
-        let key = KeyPair::generate()?.subject_public_key_info();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.subject_public_key_info();
         self.write(&format!("jwt-keys/{id}"), &key)
     }
 

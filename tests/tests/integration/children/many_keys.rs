@@ -73,7 +73,10 @@ async fn forward(
 
 /// Writes a self-signed CA. Returns the configuration of a cluster below it.
 fn company_ca(dir: &Path) -> anyhow::Result<String> {
-    let (key, mut params) = (KeyPair::generate()?, rcgen::CertificateParams::default());
+    let (key, mut params) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        rcgen::CertificateParams::default(),
+    );
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
     let (certificate, key_file) = (dir.join("ca.pem"), dir.join("ca.key"));

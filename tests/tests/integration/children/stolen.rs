@@ -17,7 +17,7 @@ fn forged(like: &Agent, ca_key: &[u8], ca_chain: &[Vec<u8>]) -> anyhow::Result<A
     let ca = ca_chain.first().context("a CA")?;
     let ca_key = KeyPair::try_from(ca_key)?;
     let issuer = Issuer::from_ca_cert_der(&ca.as_slice().into(), ca_key)?;
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

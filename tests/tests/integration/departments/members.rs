@@ -416,7 +416,7 @@ async fn certificate_for_a_sign_in_never_has_a_spiffe_id() -> anyhow::Result<()>
     cluster.register("-parentID @/tools -spiffeID @/boss -admin")?;
     let call = async |names: Vec<rcgen::SanType>, usages: Vec<rcgen::KeyUsagePurpose>| {
         let (key, mut params) = (
-            rcgen::KeyPair::generate()?,
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
             rcgen::CertificateParams::default(),
         );
         params

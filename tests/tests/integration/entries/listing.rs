@@ -275,7 +275,6 @@ async fn know_bundles(cluster: &Cluster, node: &Node, names: &[&str]) -> anyhow:
 
 /// The leader is killed while three lists are being read: two from other nodes, and one from
 /// the leader, which continues on another node with its page token.
-#[allow(clippy::print_stdout, reason = "prints the measured times")]
 async fn across_a_change_of_leaders(cluster: &Cluster, ids: &[String]) -> anyhow::Result<()> {
     let leader = cluster.leader(&cluster.nodes()[0]).await?;
     let (gone, stay): (Vec<&Node>, Vec<&Node>) =

@@ -26,7 +26,7 @@ impl Identity {
         let mut params = CertificateParams::new(["127.0.0.1".to_owned(), "0.0.0.0".to_owned()])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         change(&mut params);
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = params.self_signed(&key)?;
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let tls = ServerConfig::builder_with_provider(chancery_tls::default_provider())

@@ -191,7 +191,6 @@ async fn rotate_by_hand(cluster: &Cluster, workloads: &Workloads) -> anyhow::Res
     .map(drop)
 }
 
-#[allow(clippy::print_stdout, reason = "tests print what they measured")]
 async fn rotates_in(mode: &str) -> anyhow::Result<()> {
     // Before the cluster starts: the first build can take longer than its first root signs.
     program()?;

@@ -41,7 +41,7 @@ async fn ready(node: &Node) -> anyhow::Result<u16> {
 
 /// An X.509-SVID that an administrator mints.
 async fn mint(node: &Node) -> anyhow::Result<Result<Svid, tonic::Status>> {
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = rcgen::CertificateParams::new(Vec::new())?;
     let id = format!("spiffe://example.org{WORKLOAD}");
     params.subject_alt_names = vec![rcgen::SanType::URI(id.as_str().try_into()?)];

@@ -225,7 +225,6 @@ struct TaintedRoot {
 
 /// Rotates to another authority, through another node at each step and without a pause; taints and
 /// revokes the previous one.
-#[expect(clippy::print_stdout, reason = "tests print what they measured")]
 async fn rotate(
     cluster: &Cluster,
     nodes: &[Node],

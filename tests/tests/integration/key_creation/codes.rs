@@ -72,7 +72,6 @@ async fn round(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[allow(clippy::print_stdout, reason = "tests print what they measured")]
 async fn rotation_with_any_token_error_completes() -> anyhow::Result<()> {
     let bench = cluster("").await?;
     let mut rounds = 0;

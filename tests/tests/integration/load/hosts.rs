@@ -58,7 +58,10 @@ async fn load_attest_by_x509pop_succeeds_only_with_the_trusted_ca() -> anyhow::R
     let folder = tempfile::tempdir()?;
     let path = |file: &str| folder.path().join(file).display().to_string();
     for name in ["trusted", "other"] {
-        let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
+        let (key, mut params) = (
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+            CertificateParams::default(),
+        );
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         std::fs::write(
             path(&format!("{name}.pem")),

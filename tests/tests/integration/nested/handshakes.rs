@@ -75,7 +75,6 @@ fn note_signers(cluster: &Cluster, seen: &mut BTreeSet<String>) -> anyhow::Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[allow(clippy::print_stdout, reason = "tests print what they measured")]
 async fn downstream_ca_renewal_fails_no_handshake() -> anyhow::Result<()> {
     let top = Cluster::start(&Options {
         nodes: 1,

@@ -38,7 +38,7 @@ bao write auth/jwt/role/chancery role_type=jwt user_claim=sub bound_subject=pod 
 
 /// Writes a client certificate, and a token like that of a service account.
 fn write_credentials(bao: &OpenBao<'_>) -> anyhow::Result<()> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = CertificateParams::new(["chancery".to_owned()])?.self_signed(&key)?;
     let parts = [
         r#"{"alg":"ES256"}"#,

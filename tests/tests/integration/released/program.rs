@@ -96,14 +96,14 @@ fn bundle_with_a_root_verifies_its_x509_svid() -> anyhow::Result<()> {
     let mut params = rcgen::CertificateParams::default();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let root = params.self_signed(&key)?;
     let mut leaf = rcgen::CertificateParams::default();
     leaf.is_ca = rcgen::IsCa::ExplicitNoCa;
     leaf.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature];
     leaf.subject_alt_names = vec![rcgen::SanType::URI(id.as_str().try_into()?)];
     let leaf = leaf.signed_by(
-        &rcgen::KeyPair::generate()?,
+        &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
         &rcgen::Issuer::new(params, key),
     )?;
 

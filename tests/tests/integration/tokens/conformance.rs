@@ -60,7 +60,6 @@ fn conformance_opencryptoki_passes() -> anyhow::Result<()> {
     suite("opencryptoki", &settings, &[KeyType::Rsa2048])
 }
 
-#[expect(clippy::print_stdout, reason = "the parent process reads it")]
 fn suite(token: &str, settings: &[Setting], key_types: &[KeyType]) -> anyhow::Result<()> {
     let test = format!("tokens::conformance::conformance_{token}_passes");
     let arguments = ["--exact", &test, "--nocapture"];

@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn request_for_includes_id_and_dns_names() {
         let id = SpiffeId::parse("spiffe://example.org/web").unwrap();
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let dns = ["web.example.org".to_owned(), "*.web.example.org".to_owned()];
         let csr = Csr::parse(&request_for(&id, &dns, &key).unwrap()).unwrap();
         csr.verify_signature().unwrap();

@@ -60,7 +60,7 @@ struct Authority {
 
 impl Authority {
     fn root(params: CertificateParams) -> Self {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let der = params.self_signed(&key).unwrap().der().to_vec();
         Authority {
             der,
@@ -69,7 +69,7 @@ impl Authority {
     }
 
     fn below(&self, params: CertificateParams) -> Self {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let der = params.signed_by(&key, &self.issuer).unwrap().der().to_vec();
         Authority {
             der,
@@ -78,7 +78,7 @@ impl Authority {
     }
 
     fn sign(&self, params: &CertificateParams) -> Vec<u8> {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         params.signed_by(&key, &self.issuer).unwrap().der().to_vec()
     }
 }

@@ -225,7 +225,7 @@ mod tests {
     }
 
     fn add(retained: &mut RetainedSvids, root_id: &str, not_after: i64) {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = rcgen::CertificateParams::default();
         params.not_after = time::OffsetDateTime::from_unix_timestamp(not_after).unwrap();
         let leaf = params.self_signed(&key).unwrap();

@@ -40,11 +40,20 @@ fn root(name: &str) -> Issuer {
 }
 
 fn root_with(params: CertificateParams) -> Issuer {
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(
+        params,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    )
+    .unwrap()
 }
 
 fn below(root: &Issuer, params: CertificateParams) -> Issuer {
-    CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), root).unwrap()
+    CertifiedIssuer::signed_by(
+        params,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        root,
+    )
+    .unwrap()
 }
 
 struct Place(tempfile::TempDir);

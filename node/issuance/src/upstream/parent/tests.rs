@@ -278,7 +278,9 @@ async fn publish_jwt_key_failed_precondition_means_revoked() {
     let dir = files(&server, "a");
     let parent = parent(&server, dir.path());
     mint(&parent).await.unwrap();
-    let key = rcgen::PublicKeyData::subject_public_key_info(&rcgen::KeyPair::generate().unwrap());
+    let key = rcgen::PublicKeyData::subject_public_key_info(
+        &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    );
     let key = JwtAuthority::new(&key, "mine".into(), 0, false).unwrap();
     for (code, is_revoked) in [
         (Code::FailedPrecondition, true),
@@ -307,8 +309,9 @@ async fn follow_without_push_polls() {
     let (sender, mut bundles) = mpsc::channel(1);
     let test = async {
         assert!(next(&mut bundles).await.is_empty());
-        let key =
-            rcgen::PublicKeyData::subject_public_key_info(&rcgen::KeyPair::generate().unwrap());
+        let key = rcgen::PublicKeyData::subject_public_key_info(
+            &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        );
         let key = JwtAuthority::new(&key, "mine".into(), 0, false).unwrap();
         parent.publish_jwt_key(&key).await.unwrap();
         assert_eq!(next(&mut bundles).await, ["mine"]);

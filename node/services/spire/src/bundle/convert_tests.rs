@@ -7,7 +7,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, PublicKeyData};
 use super::*;
 
 fn full() -> bundle::Bundle {
-    let pair = KeyPair::generate().unwrap();
+    let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let certificate = params.self_signed(&pair).unwrap();
@@ -109,7 +109,9 @@ fn certificate() -> Vec<u8> {
 }
 
 fn spki() -> Vec<u8> {
-    KeyPair::generate().unwrap().subject_public_key_info()
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .unwrap()
+        .subject_public_key_info()
 }
 
 fn given() -> types::Bundle {

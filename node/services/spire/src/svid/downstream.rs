@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn parse_verified_bad_signature_is_refused() {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let params = rcgen::CertificateParams::default();
         let mut der = params.serialize_request(&key).unwrap().der().to_vec();
         assert!(parse_verified(&der).is_ok());

@@ -144,7 +144,7 @@ mod tests {
         let dns_names = dns_names.iter();
         let dns_names = dns_names.map(|d| SanType::DnsName((*d).try_into().unwrap()));
         params.subject_alt_names = uris.chain(dns_names).collect();
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         params.serialize_request(&key).unwrap().der().to_vec()
     }
 

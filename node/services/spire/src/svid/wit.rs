@@ -156,7 +156,9 @@ mod tests {
 
     #[test]
     fn check_invalid_params_returns_spires_errors_in_order() {
-        let key = KeyPair::generate().unwrap().subject_public_key_info();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .subject_public_key_info();
         let ed25519 = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let ed25519 = ed25519.subject_public_key_info();
         let unknown = || Err(Status::not_found("entry not found"));

@@ -259,8 +259,9 @@ impl AgentState {
         let (changed, removed) = diff(old, &self.entries, |entry| &entry.id);
         let mut tail = api::Update {
             removed_entries: removed,
-            duties: Some(self.duties)
-                .filter(|_| before.is_none_or(|before| before.duties != self.duties)),
+            duties: before
+                .is_none_or(|before| before.duties != self.duties)
+                .then_some(self.duties),
             refused_ids: self.refused_since(before),
             cluster_cas: self.cas_since(before),
             ..self.bundles_since(before, form, now)
@@ -477,7 +478,7 @@ mod tests {
     fn updates_since_tainted_authority_has_renewal_window() {
         let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let der = params.self_signed(&key).unwrap().der().to_vec();
         let with = |tainted| {
             let mut bundle = Bundle::new(TrustDomain::parse("example.org").unwrap());

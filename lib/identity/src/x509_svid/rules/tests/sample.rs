@@ -26,7 +26,7 @@ pub(super) fn keys() -> &'static Keys {
     static KEYS: OnceLock<Keys> = OnceLock::new();
     KEYS.get_or_init(|| {
         let generate = || {
-            let pair = rcgen::KeyPair::generate().unwrap();
+            let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             PublicKey::from_spki_der(&pair.subject_public_key_info()).unwrap()
         };
         Keys {

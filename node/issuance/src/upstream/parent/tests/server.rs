@@ -75,7 +75,11 @@ impl Server {
         let mut params = params("");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let ca = CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        )
+        .unwrap();
         let world = Arc::new(Mutex::new(World {
             ca,
             tokens: BTreeSet::from(["a".into()]),
@@ -139,7 +143,7 @@ impl Server {
 
     /// Adds a key to the trust bundle.
     pub(super) fn publish(&self, key_id: &str) {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         self.world().jwt_keys.push(types::JwtKey {
             public_key: rcgen::PublicKeyData::subject_public_key_info(&key),
             key_id: key_id.into(),
@@ -293,7 +297,7 @@ fn tls(world: &World) -> Arc<rustls::ServerConfig> {
         Arc::new(roots),
         provider.clone(),
     );
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let leaf = params("/spire/server").signed_by(&key, &world.ca).unwrap();
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(key.serialize_der());
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
