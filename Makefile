@@ -6,7 +6,8 @@
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`. The only default feature is jemalloc.
 DEV := --workspace --no-default-features --features chancery-node/faults,chancery-hsm/testing,chancery-agent/testing,chancery-base/testing,chancery-transport/testing
-TESTED := $(DEV) --bins --tests
+# --lib puts the PKCS#11 shim beside the programs.
+TESTED := $(DEV) --lib --bins --tests
 # --examples makes cargo select the features of dev-dependencies too, so that `make test` builds nothing again.
 SERVERS := $(DEV) --bin chancery --bin chancery-agent --examples
 # Optimised builds have their own RocksDB and settings, which scripts/setup writes.

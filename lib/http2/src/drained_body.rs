@@ -1,7 +1,7 @@
 //! Reads the rest of a request after an early response.
 //!
 //! A server may refuse a call before it has received the whole request. If it then drops the body,
-//! the HTTP/2 library closes the stream, and data that the client had already sent counts as a
+//! the HTTP/2 library closes the stream, and forgets it after 5 s. A slow client may send for longer, and that data counts as a
 //! violation of the protocol. After a few dozen of them the library ends the connection, with all
 //! other calls on it.
 //!
@@ -169,17 +169,12 @@ mod tests {
         }
     }
 
-    /// A server connection that answers each request without reading it, and then reads the rest
-    /// if it `drains`.
-    fn refusing_server(drains: bool) -> tokio::io::DuplexStream {
+    /// A server connection that answers each request without reading it, and then reads the rest.
+    fn refusing_server() -> tokio::io::DuplexStream {
         let (client, server) = tokio::io::duplex(64 << 10);
         let handler = service_fn(move |request: Request<Incoming>| {
             let body = request.into_body();
-            if drains {
-                drop(DrainedBody::new(body, CancellationToken::new()));
-            } else {
-                drop(body);
-            }
+            drop(DrainedBody::new(body, CancellationToken::new()));
             std::future::ready(Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new())))
         });
         let connection = crate::connection::builder(TokioExecutor::new())
@@ -190,7 +185,7 @@ mod tests {
 
     #[tokio::test]
     async fn connection_survives_requests_that_end_after_their_responses() {
-        let server = refusing_server(true);
+        let server = refusing_server();
         let mut client = LateClient::connect(server).await.unwrap();
         for call in 0..200 {
             let ended = client.call("/service/method").await;
@@ -198,21 +193,9 @@ mod tests {
         }
     }
 
-    /// The reason for [`DrainedBody`]. If this fails, the HTTP/2 library no longer needs it.
-    #[tokio::test]
-    async fn connection_without_draining_ends_after_some_refused_calls() {
-        let server = refusing_server(false);
-        let mut client = LateClient::connect(server).await.unwrap();
-        let mut calls = 0;
-        while client.call("/service/method").await.is_ok() {
-            calls += 1;
-            assert!(calls < 10_000, "still open");
-        }
-    }
-
     #[tokio::test]
     async fn connection_with_data_after_the_end_of_requests_is_closed() {
-        let server = refusing_server(true);
+        let server = refusing_server();
         let mut client = LateClient::connect(server).await.unwrap();
         let mut calls = 0;
         while client.call("/service/method").await.is_ok() {

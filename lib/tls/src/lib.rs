@@ -29,7 +29,7 @@ pub use handshake::{accept, report_refusal};
 /// The policy of this process, and the name of its counter of handshakes.
 static INSTALLED: OnceLock<(Policy, &'static str)> = OnceLock::new();
 
-/// What a table such as `[tls]` allows. A missing list stands for rustls's defaults.
+/// What a table such as `[tls]` allows. A missing list stands for the defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Policy {
     requires_tls13: bool,
@@ -54,10 +54,22 @@ impl Policy {
         if let Some(allowed) = &self.suites {
             suites.retain(|suite| allowed.contains(&suite.suite()));
         }
-        if let Some(allowed) = &self.groups {
-            let all = aws_lc_rs::ALL_KX_GROUPS.iter().copied();
-            provider.kx_groups = all.filter(|kx| allowed.contains(&kx.name())).collect();
-        }
+        let is_allowed = |name: &NamedGroup| match &self.groups {
+            Some(allowed) => allowed.contains(name),
+            None => *name != NamedGroup::secp256r1MLKEM768,
+        };
+        // In our order: rustls prefers P-384, which is several times as slow as X25519.
+        let find = |name| {
+            aws_lc_rs::ALL_KX_GROUPS
+                .iter()
+                .copied()
+                .find(|kx| kx.name() == name)
+        };
+        provider.kx_groups = read::GROUPS
+            .into_iter()
+            .filter(is_allowed)
+            .filter_map(find)
+            .collect();
         Arc::new(provider)
     }
 }

@@ -78,7 +78,7 @@ pub(super) async fn fetch(
             key.id()
         );
         let unread = format!(
-            "the newest events at {address} are for the recovery key {newer}. To apply them, pass that key as -newRecoveryKeyFile"
+            "the newest events at {address} are for the recovery key {newer}. To apply them, restore with that key as -newRecoveryKeyFile"
         );
         ensure!(
             has_key || address.is_object(),

@@ -192,6 +192,16 @@ impl Model {
             new.ttl <= TTL_MAX && (!new.federates || department == "a"),
             Denied,
         )?;
+        let is_known = self
+            .entries
+            .get(&new.id)
+            .is_some_and(|e| e.path == new.path && e.parent == new.parent);
+        let names_host =
+            |e: &Wish| e.id != new.id && e.path == new.path && e.parent == "/spire/server";
+        require(
+            is_known || new.parent == new.path || !self.entries.values().any(names_host),
+            Denied,
+        )?;
         require(old.is_some() || !self.entries.contains_key(&new.id), Other)?;
         let count = self
             .entries

@@ -263,15 +263,14 @@ pub(crate) fn state_path(control: &Path) -> PathBuf {
     control.with_extension("state")
 }
 
-/// The shim that was built with the running program: in the same directory, or one up if the
+/// The shim that was built with the running program: in the same directory, or further up if the
 /// program is a test.
 #[must_use]
 pub fn module_path() -> Option<PathBuf> {
     let program = env::current_exe().ok()?;
     let name = "libchancery_pkcs11_shim.so";
-    let beside = program.parent()?;
-    [beside, beside.parent()?, &beside.join("deps")]
-        .into_iter()
+    program
+        .ancestors()
         .map(|directory| directory.join(name))
         .find(|path| path.is_file())
 }

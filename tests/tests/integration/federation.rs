@@ -252,10 +252,14 @@ async fn federated_workloads_during_rotation_and_outage_keep_mutual_trust() -> a
     })
     .await?;
 
-    // The bundle outlives its relationship, until it is deleted too.
+    // With this flag, the bundle outlives its relationship until it is deleted too.
     let (one, node) = (&clusters[0], first(&clusters[0])?);
     let two = "spiffe://two.test";
-    run(one, node, &["federation", "delete", "-id", two])?;
+    run(
+        one,
+        node,
+        &["federation", "delete", "-id", two, "-keepBundle"],
+    )?;
     connect_all(&mut workloads).await?;
     run(
         one,

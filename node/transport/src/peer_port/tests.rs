@@ -202,10 +202,13 @@ async fn accepts(
         .dangerous()
         .with_custom_certificate_verifier(crate::peer_tls::any_key_for_tests());
     let mut config = if with_key {
-        let pair = rcgen::generate_simple_self_signed(["x".to_owned()]).unwrap();
-        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(pair.signing_key.serialize_der().into());
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let certificate = rcgen::CertificateParams::default()
+            .self_signed(&pair)
+            .unwrap();
+        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(pair.serialize_der().into());
         builder
-            .with_client_auth_cert(vec![pair.cert.der().clone()], key)
+            .with_client_auth_cert(vec![certificate.der().clone()], key)
             .unwrap()
     } else {
         builder.with_no_client_auth()

@@ -143,7 +143,7 @@ fn check_host_name(txn: &Txn<'_>, department: &Department, entry: &Entry) -> Ver
     }
     let named = txn.entries_named(path)?;
     let is_other_host = |other: &&std::sync::Arc<Entry>| {
-        other.names_hosts() && other.parent_path != entry.parent_path
+        other.id != entry.id && other.names_hosts() && other.parent_path != entry.parent_path
     };
     match named.iter().find(is_other_host) {
         Some(_) => Err(Breach::new(Rule::HostName, &department.name, path, "").into()),

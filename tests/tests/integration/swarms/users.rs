@@ -284,7 +284,10 @@ async fn mint_after_a_change_to_email_refuses_unverified_and_revoked_users() -> 
     let scene = scene(&provider).await?;
     let (cluster, issued_at) = (&scene.cluster, now());
     let node = &cluster.nodes()[0];
-    cluster.json(node, &["swarm", "revoke", "s", "-user", "pairwise"])?;
+    cluster.json(
+        node,
+        &["swarm", "revoke", "s", "-user", "pairwise", "-unknown"],
+    )?;
     cluster.json(node, &["swarm", "update", "s", "-userClaim", "email"])?;
     let client = scene.client(node, Some(SUPERVISOR)).await?;
     for (is_verified, code, why) in [

@@ -36,6 +36,7 @@ var internal = regexp.MustCompile(strings.Join([]string{
 	`cannot list by empty selectors? set`,
 	`unable to find federated bundle`,
 	`failed to create token`,
+	`More than one request message`, // gRPC prescribes Internal for that
 	`invalid JWT-SVID audience`,
 	`failed to (create|update) federation relationship`,
 }, "|"))

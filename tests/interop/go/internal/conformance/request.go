@@ -2,6 +2,7 @@ package conformance
 
 import (
 	"crypto/rand"
+	"crypto/sha1"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/base64"
@@ -156,6 +157,13 @@ func (w *World) certificate(name string) ([]byte, error) {
 			NotBefore: time.Now().Add(-time.Minute), NotAfter: time.Now().Add(time.Hour),
 			IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		}
+		// The recorded answers have a key ID by SHA-1, and Go's default is SHA-256.
+		point, err := key.PublicKey.Bytes()
+		if err != nil {
+			return nil, err
+		}
+		id := sha1.Sum(point)
+		template.SubjectKeyId = id[:]
 		return x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	})
 }
