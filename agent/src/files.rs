@@ -2,12 +2,12 @@
 
 use std::fs::Permissions;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::Path;
 use std::str::FromStr;
 
 use anyhow::Context as _;
-use chancery_base::NewFile;
+use chancery_base::{NewFile, OpenFolder};
 use chancery_identity::bundle::{pem, pem_certificate};
 use nix::unistd::{Group, User};
 use zeroize::Zeroizing;
@@ -56,16 +56,13 @@ impl File {
 /// each file has its own permissions.
 ///
 /// # Errors
-/// One cannot be created.
-pub(crate) fn create_shared_folder(dir: &Path) -> anyhow::Result<()> {
-    let created = std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o755)
-        .create(dir);
-    created.with_context(|| format!("cannot create {}", dir.display()))
+/// One cannot be created, or this process is root and another user owns a link on the way.
+pub(crate) fn create_shared_folder(dir: &Path) -> anyhow::Result<OpenFolder> {
+    OpenFolder::create(dir, 0o755).with_context(|| format!("cannot create {}", dir.display()))
 }
 
-/// Replaces each file in `dir` atomically, after all have been written.
+/// Replaces each file in `dir` atomically, after all have been written. A link or a pipe with a file's
+/// name is replaced too.
 ///
 /// # Errors
 /// One cannot be written. The old files stay.
@@ -74,18 +71,19 @@ pub(crate) fn replace_all<'a>(
     files: impl IntoIterator<Item = &'a File>,
 ) -> anyhow::Result<()> {
     let mut prepared = Vec::new();
-    let failed = |path: &Path| format!("cannot write {}", path.display());
+    let failed = |file: &File| format!("cannot write {}", file.name);
     for file in files {
-        let path = dir.join(&file.name);
-        prepared.push((file.prepare(&path).with_context(|| failed(&path))?, path));
+        let new = file.prepare(&dir.join(&file.name));
+        prepared.push((new.with_context(|| failed(file))?, file));
     }
-    for (new, path) in prepared {
-        new.keep_unsynced(&path).with_context(|| failed(&path))?;
+    for (new, file) in prepared {
+        new.keep_unsynced(&dir.join(&file.name))
+            .with_context(|| failed(file))?;
     }
     Ok(())
 }
 
-/// Replaces a file atomically.
+/// Replaces a file atomically, in a folder as that of [`create_shared_folder`].
 ///
 /// # Errors
 /// It cannot be written. The old file stays.
@@ -100,7 +98,9 @@ pub(crate) fn replace(path: &Path, mode: u32, bytes: &[u8]) -> anyhow::Result<()
         owner: Owner::default(),
         content: bytes.to_vec().into(),
     };
-    replace_all(path.parent().unwrap_or(path), [&file])
+    let dir = path.parent().unwrap_or(path);
+    replace_all(create_shared_folder(dir)?.path(), [&file])
+        .with_context(|| dir.display().to_string())
 }
 
 /// User and group of a file; `None` keeps those of this process.

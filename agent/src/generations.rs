@@ -28,13 +28,13 @@ pub(crate) fn replace(dir: &Path, mode: u32, files: &[File]) -> anyhow::Result<(
         .and_then(|n| n.parse::<u64>().ok());
     let name = format!("{GENERATION}{}", number.unwrap_or(0).wrapping_add(1));
     let (new, link) = (dir.join(&name), dir.join(format!("{GENERATION}link")));
-    let failed = || format!("cannot write {}", new.display());
+    let failed = || format!("cannot write {name}");
     remove(dir, &[CURRENT, &previous])
         .and_then(|()| std::fs::create_dir(&new))
         .and_then(|()| std::fs::set_permissions(&new, Permissions::from_mode(mode)))
         .with_context(failed)?;
     files::replace_all(&new, files)?;
-    symlink(name, &link)
+    symlink(&name, &link)
         .and_then(|()| std::fs::rename(&link, dir.join(CURRENT)))
         .with_context(failed)
 }

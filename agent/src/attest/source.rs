@@ -10,6 +10,7 @@ use chancery_http_client::Roots;
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::TrustDomain;
 use chancery_identity::x509_svid::read_validity;
+use chancery_tls::roots_file::read_certificates;
 
 use super::{AttestError, https};
 use crate::config::{Bootstrap, BundleFormat, Config};
@@ -36,8 +37,17 @@ pub(super) async fn first_trust(config: &Config) -> Result<Option<Trust>, Attest
 }
 
 fn file(domain: &TrustDomain, path: &Path, format: BundleFormat) -> Result<Trust, AttestError> {
-    let bytes = std::fs::read(path).map_err(|e| e.to_string());
-    let trust = bytes.and_then(|bytes| read(domain, &bytes, format));
+    let trust = match format {
+        BundleFormat::Pem => read_certificates(path)
+            .map(|roots| Trust {
+                trust_domain: domain.clone(),
+                roots,
+            })
+            .map_err(|e| e.to_string()),
+        BundleFormat::Spiffe => std::fs::read(path)
+            .map_err(|e| e.to_string())
+            .and_then(|bytes| read(domain, &bytes, format)),
+    };
     trust.map_err(|why| AttestError::File(format!("{}: {why}", path.display())))
 }
 

@@ -49,6 +49,7 @@ impl Store for FileStore {
                 })
                 .with_context(|| format!("cannot create {}", folder.display()))?;
             generations::replace(&folder, FOLDER_MODE, &files)
+                .with_context(|| folder.display().to_string())
         });
         write.await?
     }

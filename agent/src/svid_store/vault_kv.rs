@@ -8,7 +8,7 @@ use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use chancery_base::secret_file::SecretFile;
 use chancery_http_client::{Client, Request, Roots, Tls};
-use chancery_identity::pem;
+use chancery_tls::roots_file::read_certificates;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use rustls::ClientConfig;
 use serde_json::{Map, Value, json};
@@ -117,10 +117,8 @@ impl VaultStore {
             None => Roots::system().map_err(|why| anyhow!(why))?,
             Some(path) => {
                 let key = || format!("ca_cert_path: {}", path.display());
-                let text = chancery_config::read_text(path).map_err(|why| anyhow!(why));
-                let found = pem::certificates(text.with_context(key)?.as_bytes());
-                let found = found.with_context(key)?.into_iter();
-                let roots = Roots::new(found.map(|root| root.der));
+                let found = read_certificates(path).with_context(key)?;
+                let roots = Roots::new(found);
                 roots.with_context(|| format!("{}: has no certificate", key()))?
             }
         };

@@ -2,8 +2,10 @@
 
 mod workload_api;
 
-use std::io::{BufRead as _, BufReader, Read};
-use std::os::unix::net::UnixDatagram;
+use std::io::{BufRead as _, BufReader, Read, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{lchown, symlink};
+use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -249,7 +251,7 @@ async fn exec_script_with_a_trap_gets_no_default_signal_and_a_warning() -> anyho
     let mut running = host.start(&[], LISTENER)?;
     running.prints("ready")?;
     host.api.renew()?;
-    running.says("a shell script with a trap for SIGHUP needs -signal HUP")?;
+    running.says("use -signal HUP if it reloads on that signal")?;
     running.signal(rustix::process::Signal::TERM)?;
     ensure!(running.exit_code()? == 9);
     ensure!(running.stdout.next()?.is_none(), "it was notified");
@@ -444,4 +446,116 @@ async fn exec_under_systemd_shows_the_current_error_as_its_status() -> anyhow::R
     shows("Cannot reload: -pidFile")?;
     std::fs::write(file, running.process.id().to_string())?;
     shows("Keeping the SVID files renewed")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exec_default_signal_reaches_a_known_program_but_not_its_launcher() -> anyhow::Result<()> {
+    let mut host = Host::new()?;
+    host.api.renew()?;
+    let nginx = host.dir.path().join("nginx");
+    let script = format!(
+        "cp $BASH {nginx:?}; trap 'echo launcher' HUP; {nginx:?} -c \"$(cat <<'END'\n{LISTENER}\nEND\n)\" & wait"
+    );
+    let mut running = host.start(&[], &script)?;
+    running.prints("ready")?;
+    host.api.renew()?;
+    running.prints("notified")?;
+    // As the upgrade of its package does.
+    std::fs::remove_file(nginx)?;
+    host.api.renew()?;
+    running.prints("notified")?;
+    running.signal(rustix::process::Signal::TERM)?;
+    ensure!(running.exit_code()? == 143);
+    ensure!(running.stdout.next()?.is_none(), "the launcher got it");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exec_pid_file_asks_for_the_signal() -> anyhow::Result<()> {
+    let mut host = Host::new()?;
+    host.api.renew()?;
+    let file = host.dir.path().join("pid").display().to_string();
+    let script = format!("echo $$ > {file}; {LISTENER}");
+    let mut running = host.start(&["-pidFile", &file], &script)?;
+    running.prints("ready")?;
+    host.api.renew()?;
+    running.prints("notified")?;
+    running.signal(rustix::process::Signal::TERM)?;
+    ensure!(running.exit_code()? == 9);
+    ensure!(running.stderr.next()?.is_none(), "it warned");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exec_with_other_identities_keeps_the_one_that_it_started_with() -> anyhow::Result<()> {
+    let mut host = Host::new()?;
+    host.api.renew()?;
+    let mut running = host.start(&HANGUP, LISTENER)?;
+    running.prints("ready")?;
+    let own = host.api.renew_all(&["other", "workload"])?.pop();
+    running.prints("notified")?;
+    ensure!(read(&host.files()) == own);
+    host.api.renew_all(&["other"])?;
+    running.says("no longer gets spiffe://example.org/workload")?;
+    ensure!(read(&host.files()) == own);
+    let own = host.api.renew_all(&["other", "workload"])?.pop();
+    running.prints("notified")?;
+    ensure!(read(&host.files()) == own);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exec_while_its_log_blocks_renews() -> anyhow::Result<()> {
+    let mut host = Host::new()?;
+    host.api.renew()?;
+    let (mut log, _reader) = UnixStream::pair()?;
+    log.set_nonblocking(true)?;
+    while log.write(&[b'x'; 512]).is_ok() {}
+    log.set_nonblocking(false)?;
+    // The command handles no signal, so the first renewal causes a warning.
+    let script = "while :; do tail -n 2 $SVID_CERT | head -n 1; sleep 0.02; done";
+    let mut command = host.command(&[], &["bash", "-c", script]);
+    let mut process = command.stderr(OwnedFd::from(log)).spawn()?;
+    let running = Running {
+        stdout: Lines::of(process.stdout.take().context("its output")?),
+        stderr: Lines::of(std::io::empty()),
+        process,
+    };
+    running.stdout.next()?;
+    for _ in 0..3 {
+        let (certificate, _) = host.api.renew()?;
+        let wanted = certificate.lines().nth_back(1);
+        let mut lines = (0..3_000).map_while(|_| running.stdout.next().ok().flatten());
+        ensure!(lines.any(|line| Some(&*line) == wanted), "no renewal");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exec_as_root_follows_no_link_of_another_user() -> anyhow::Result<()> {
+    let mut host = Host::new()?;
+    host.api.renew()?;
+    let other = tempfile::tempdir()?;
+    let folder = host.files().display().to_string();
+    let write = || {
+        Command::new(env!("CARGO_BIN_EXE_chancery-agent"))
+            .args(["exec", "-once", "-write", &folder, "-socketPath"])
+            .arg(host.dir.path().join("api.sock"))
+            .output()
+    };
+    symlink(other.path(), &folder)?;
+    lchown(&folder, Some(65534), None)?;
+    for output in [write()?, host.command(&[], &["true"]).output()?] {
+        let text = output_text(&output);
+        ensure!(text.contains("belongs to user 65534"), "{text}");
+    }
+    ensure!(std::fs::read_dir(other.path())?.count() == 0);
+
+    // Root's own link is followed. A link in the folder is replaced, even one to a device.
+    lchown(&folder, Some(0), None)?;
+    let key = other.path().join("svid.key");
+    symlink("/dev/null", &key)?;
+    ensure!(write()?.status.success());
+    ensure!(key.symlink_metadata()?.is_file());
+    Ok(())
 }

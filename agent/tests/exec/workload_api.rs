@@ -1,4 +1,4 @@
-//! A fake Workload API with one identity, which the test renews.
+//! A fake Workload API with identities that the test renews.
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -85,29 +85,41 @@ impl WorkloadApi {
 
     /// Issues a new certificate with a new key to current and later subscribers.
     pub(crate) fn renew(&mut self) -> anyhow::Result<Pair> {
-        let id = "spiffe://example.org/workload";
-        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-        let mut params = CertificateParams::new(Vec::new())?;
-        params.subject_alt_names = vec![SanType::URI(id.try_into()?)];
-        let certificate = params.signed_by(&key, &self.issuer)?.der().to_vec();
-        let pair = (
-            pem_certificate(&certificate),
-            pem("PRIVATE KEY", &key.serialize_der()),
-        );
+        self.renew_all(&["workload"])?.pop().context("a pair")
+    }
+
+    /// As [`WorkloadApi::renew`], for the identities with these paths.
+    pub(crate) fn renew_all(&mut self, paths: &[&str]) -> anyhow::Result<Vec<Pair>> {
+        let issued = paths.iter().map(|path| self.issue(path));
+        let (svids, pairs) = issued.collect::<anyhow::Result<(Vec<_>, Vec<_>)>>()?;
         self.current = Some(api::X509svidResponse {
-            svids: vec![api::X509svid {
-                spiffe_id: id.into(),
-                x509_svid: certificate,
-                x509_svid_key: key.serialize_der(),
-                bundle: self.root.clone(),
-                hint: String::new(),
-            }],
+            svids,
             ..api::X509svidResponse::default()
         });
         if let Some(serving) = &self.serving {
             serving.updates.send_replace(self.current.clone());
         }
-        Ok(pair)
+        Ok(pairs)
+    }
+
+    fn issue(&self, path: &str) -> anyhow::Result<(api::X509svid, Pair)> {
+        let id = format!("spiffe://example.org/{path}");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        let mut params = CertificateParams::new(Vec::new())?;
+        params.subject_alt_names = vec![SanType::URI(id.as_str().try_into()?)];
+        let certificate = params.signed_by(&key, &self.issuer)?.der().to_vec();
+        let pair = (
+            pem_certificate(&certificate),
+            pem("PRIVATE KEY", &key.serialize_der()),
+        );
+        let svid = api::X509svid {
+            spiffe_id: id,
+            x509_svid: certificate,
+            x509_svid_key: key.serialize_der(),
+            bundle: self.root.clone(),
+            hint: String::new(),
+        };
+        Ok((svid, pair))
     }
 }
 

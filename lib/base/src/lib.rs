@@ -6,9 +6,11 @@
 //! | [`secret_file`], [`secrets`] | read PINs, passphrases, join tokens and private keys |
 //! | [`folders`] | creates directories that other users cannot change |
 //! | [`log_file`] | writes the log to a file that can be rotated, or to a pipe that may block |
-//! | [`unix_socket`] | creates a socket with given permissions |
+//! | [`unix_socket`] | creates a socket with given permissions, and again if it is deleted |
 //! | [`own_files`] | resets permissions of a program's own files |
 //! | [`replace_file()`], [`NewFile`] | replace a file atomically |
+//! | [`output`] | writes the file, pipe or device that a command line names |
+//! | [`OpenFolder`] | opens a folder; root follows no link of another user |
 //! | [`token_bucket`] | rate limits |
 //! | [`backoff`] | pauses between attempts |
 //! | [`release`] | which releases of Chancery work together |
@@ -39,9 +41,11 @@ pub mod folders;
 #[cfg(any(test, feature = "testing"))]
 pub mod golden;
 pub mod host_name;
+mod links;
 mod lock;
 pub mod log_file;
 pub mod machine_id;
+pub mod output;
 pub mod own_files;
 pub mod package;
 pub mod printable;
@@ -58,6 +62,7 @@ mod tls_signatures;
 pub mod token_bucket;
 pub mod unix_socket;
 
+pub use links::OpenFolder;
 pub use lock::lock;
 pub use printable::printable;
 pub use replace_file::{NewFile, replace_file};

@@ -28,15 +28,23 @@ impl NewFile {
     /// Creates it under the temporary name `path`. A file that is there is removed: it may be a link,
     /// belong to another user, or have other permissions.
     pub fn create(path: PathBuf, mode: u32) -> io::Result<Self> {
-        let mut options = OpenOptions::new();
-        options.write(true).create_new(true).mode(mode);
-        let file = match options.open(&path) {
+        match Self::exclusive(path.clone(), mode) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 fs::remove_file(&path)?;
-                options.open(&path)?
+                Self::exclusive(path, mode)
             }
-            opened => opened?,
-        };
+            created => created,
+        }
+    }
+
+    /// Creates it at `path`, and fails if anything is there.
+    pub(crate) fn exclusive(path: PathBuf, mode: u32) -> io::Result<Self> {
+        let mut options = OpenOptions::new();
+        let file = options
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&path)?;
         Ok(Self {
             path,
             file,

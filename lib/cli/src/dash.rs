@@ -1,4 +1,4 @@
-//! `-` in place of a path that a command writes. `./-` names a file or folder.
+//! `-` or `/dev/stdout` in place of a path that a command writes. `./-` names a file or folder.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,8 @@ pub const STDOUT_IS_TERMINAL: &str =
 
 /// Whether `path` means standard output. The command then prints all other text to standard error.
 pub fn is_stdout(path: impl AsRef<Path>) -> bool {
-    path.as_ref().as_os_str() == "-"
+    let path = path.as_ref();
+    path.as_os_str() == "-" || chancery_base::output::is_standard_output(path)
 }
 
 /// Parses a path that standard output cannot replace: a folder, or a file that is also read.
@@ -25,5 +26,5 @@ pub fn not_stdout() -> impl TypedValueParser<Value = PathBuf> {
 /// been running with `-`.
 pub fn dash_warning(values: [Option<&str>; 2]) -> Option<&'static str> {
     let text = "for -dataDir and -logFile, - is the path ./- and not standard output";
-    values.into_iter().flatten().any(is_stdout).then_some(text)
+    values.contains(&Some("-")).then_some(text)
 }

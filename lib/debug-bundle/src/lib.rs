@@ -7,7 +7,8 @@ mod secrets;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use chancery_base::{NewFile, environment};
+use chancery_base::environment;
+use chancery_base::output::{self, Existing};
 use chancery_cli::{STDOUT_IS_TERMINAL, is_stdout};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -64,10 +65,6 @@ impl Bundle {
                 .collect(),
         );
         let write = || {
-            // The rename would replace a device or a link, such as /dev/stdout.
-            if !is_stdout(&path) && path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
-                return Err(io::Error::other("it is not a regular file"));
-            }
             let mut tar = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
             for (name, text) in &self.files {
                 let mut header = tar::Header::new_gnu();
@@ -80,7 +77,7 @@ impl Bundle {
             }
             let bytes = tar.into_inner()?.finish()?;
             if !is_stdout(&path) {
-                return NewFile::beside(&path, 0o600)?.finish(&bytes, &path);
+                return output::write(&path, &bytes, 0o600, Existing::Replace);
             }
             let mut stdout = stdout.ok_or_else(|| io::Error::other(STDOUT_IS_TERMINAL))?;
             stdout.write_all(&bytes)?;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use chancery_base::secret_file::SecretFile;
 use chancery_http_client::{Client, ErrorKind, Request, Roots, Route, Tls, TlsFailure};
 use chancery_identity::pem;
+use chancery_tls::roots_file::read_certificates;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 use http_body_util::Full;
@@ -153,9 +154,8 @@ async fn get(client: &Client, request: Request) -> Result<Bytes, Error> {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let file = std::fs::read(path).map_err(|error| unusable(path, error))?;
-    let found = pem::certificates(&file).map_err(|error| unusable(path, error))?;
-    Ok(found.into_iter().map(|found| found.der.into()).collect())
+    let found = read_certificates(path).map_err(|error| unusable(path, error))?;
+    Ok(found.into_iter().map(Into::into).collect())
 }
 
 fn roots(path: &Path) -> Result<Roots, Error> {

@@ -1,16 +1,12 @@
 //! A provider's discovery document (OpenID Connect Discovery 1.0), and the HTTP client for it.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 
 use chancery_base::printable;
 use chancery_http_client::{Client, Request, Roots, Tls};
-use chancery_identity::pem;
+use chancery_tls::roots_file::{RootsFileError, read_certificates};
 use serde::Deserialize;
 use url::{Host, Url};
-
-const CA_FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The endpoints of a provider. They use HTTPS, unless they and the issuer are on loopback.
 ///
@@ -192,15 +188,10 @@ pub(crate) async fn get(
 }
 
 fn read_roots(path: &Path) -> Result<Roots, String> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(CA_FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| format!("cannot be read: {error}"))?;
-    if bytes.len() as u64 > CA_FILE_BYTES_MAX {
-        return Err(format!("is larger than {CA_FILE_BYTES_MAX} bytes"));
-    }
-    let certificates =
-        pem::certificates(&bytes).map_err(|error| format!("is not a valid PEM file: {error}"))?;
-    Roots::new(certificates.into_iter().map(|certificate| certificate.der))
-        .ok_or_else(|| "has no CA certificate".into())
+    let roots = match read_certificates(path) {
+        Ok(certificates) => Roots::new(certificates),
+        Err(RootsFileError::Empty) => None,
+        Err(error) => return Err(error.to_string()),
+    };
+    roots.ok_or_else(|| "has no CA certificate".into())
 }

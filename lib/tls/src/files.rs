@@ -1,9 +1,7 @@
 //! A certificate from files, which are read again when they change.
 
 use std::fmt;
-use std::fs::File;
-use std::io::{self, Read as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,9 +18,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::pem::{self, PemError};
-
-/// Largest file with certificates, in bytes.
-const CERTIFICATE_BYTES_MAX: u64 = 256 << 10;
+use crate::roots_file::{RootsFileError, read_certificates};
 
 /// Paths of a certificate chain and its private key, in PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,16 +35,13 @@ pub struct CertificateFiles {
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
     /// The certificate cannot be read.
-    #[error("cannot read {}: {cause}", path.display())]
+    #[error("{}: {cause}", path.display())]
     Certificate {
         /// Its file.
         path: PathBuf,
         /// The cause.
-        cause: io::Error,
+        cause: RootsFileError,
     },
-    /// It is too large for a certificate.
-    #[error("{} is larger than {CERTIFICATE_BYTES_MAX} bytes", .0.display())]
-    TooLarge(PathBuf),
     /// The key cannot be read, or others can read it.
     #[error("{0}")]
     Key(SecretFileError),
@@ -70,10 +63,14 @@ impl CertificateFiles {
     /// # Errors
     /// [`FilesError`].
     pub fn read(&self) -> Result<CertifiedKey, FilesError> {
-        let certificate = read_public(&self.certificate)?;
+        let chain =
+            read_certificates(&self.certificate).map_err(|cause| FilesError::Certificate {
+                path: self.certificate.clone(),
+                cause,
+            })?;
         let key = secrets::private_key(&self.key).read();
         let key = key.map_err(FilesError::Key)?;
-        pem::certified_key(&certificate, &key).map_err(|cause| FilesError::Pem {
+        pem::with_key(chain, &key).map_err(|cause| FilesError::Pem {
             certificate: self.certificate.clone(),
             key: self.key.clone(),
             cause,
@@ -106,20 +103,6 @@ pub fn is_for_host(certified: &CertifiedKey, host: &str) -> bool {
     let leaf = leaf.and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
     leaf.zip(name)
         .is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
-}
-
-fn read_public(path: &Path) -> Result<Vec<u8>, FilesError> {
-    let mut bytes = Vec::new();
-    let read = File::open(path)
-        .and_then(|file| file.take(CERTIFICATE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    read.map_err(|cause| FilesError::Certificate {
-        path: path.to_owned(),
-        cause,
-    })?;
-    if bytes.len() as u64 > CERTIFICATE_BYTES_MAX {
-        return Err(FilesError::TooLarge(path.to_owned()));
-    }
-    Ok(bytes)
 }
 
 /// The certificate that the files had when they were last usable.

@@ -41,10 +41,18 @@ pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, Pe
     if certificates.is_empty() {
         return Err(PemError::NoCertificate);
     }
-    if certificates.len() > CHAIN_MAX {
+    with_key(
+        certificates.into_iter().map(|found| found.der).collect(),
+        key,
+    )
+}
+
+/// As [`certified_key`], for a chain in DER.
+pub(crate) fn with_key(chain: Vec<Vec<u8>>, key: &[u8]) -> Result<CertifiedKey, PemError> {
+    if chain.len() > CHAIN_MAX {
         return Err(PemError::TooMany);
     }
-    let chain = certificates.into_iter().map(|found| found.der.into());
+    let chain = chain.into_iter().map(Into::into);
     let key = pem::private_key(key).map_err(PemError::NoKey)?;
     let key = aws_lc_rs::sign::any_supported_type(&key).map_err(|_| PemError::Key)?;
     let certified = CertifiedKey::new(chain.collect(), key);

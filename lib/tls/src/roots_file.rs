@@ -1,11 +1,11 @@
-//! PEM files with certificates of other CAs.
+//! Reads certificates from files, in every form that [`pem::certificates`] accepts.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io::Read;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use chancery_identity::pem::{self, PemError};
+use chancery_identity::pem::{self, PemCertificate, PemError};
 use chancery_identity::pki::{Certificate, defect};
 
 /// Largest file, in bytes.
@@ -62,6 +62,16 @@ impl From<PemError> for RootsFileError {
     fn from(error: PemError) -> Self {
         Self::Pem(error)
     }
+}
+
+/// The certificates (DER) of a file or a pipe, at least one; blocks of other kinds are skipped. The other
+/// functions here also parse them, and check who can change the file.
+///
+/// # Errors
+/// [`RootsFileError`].
+pub fn read_certificates(path: &Path) -> Result<Vec<Vec<u8>>, RootsFileError> {
+    let found = certificates_in(File::open(path)?)?;
+    Ok(found.into_iter().map(|found| found.der).collect())
 }
 
 /// Reads the root certificates of a PEM file; blocks of other kinds are skipped. A root that cannot
@@ -121,21 +131,50 @@ fn read(path: &Path) -> Result<Vec<Result<Certificate, RootsFileError>>, RootsFi
     if mode & 0o022 != 0 || owner != user && owner != 0 {
         return Err(RootsFileError::Changeable { mode, owner });
     }
-    let mut content = Vec::new();
-    file.take(ROOTS_BYTES_MAX + 1).read_to_end(&mut content)?;
-    if content.len() as u64 > ROOTS_BYTES_MAX {
-        return Err(RootsFileError::TooLarge);
-    }
-    let blocks = pem::certificates(&content)?;
-    if blocks.is_empty() {
-        return Err(RootsFileError::Empty);
-    }
-    let parse = |block: pem::PemCertificate| {
+    let parse = |block: PemCertificate| {
         Certificate::parse(&block.der).map_err(|error| RootsFileError::Certificate {
             number: block.number,
             line: block.line,
             error: defect(&block.der).unwrap_or_else(|| error.to_string()),
         })
     };
-    Ok(blocks.into_iter().map(parse).collect())
+    Ok(certificates_in(file)?.into_iter().map(parse).collect())
+}
+
+fn certificates_in(file: File) -> Result<Vec<PemCertificate>, RootsFileError> {
+    let mut content = Vec::new();
+    file.take(ROOTS_BYTES_MAX + 1).read_to_end(&mut content)?;
+    if content.len() as u64 > ROOTS_BYTES_MAX {
+        return Err(RootsFileError::TooLarge);
+    }
+    match pem::certificates(&content)? {
+        found if found.is_empty() => Err(RootsFileError::Empty),
+        found => Ok(found),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::os::fd::AsRawFd as _;
+
+    use super::*;
+
+    #[test]
+    fn read_certificates_accepts_der_and_pem_from_a_pipe() {
+        let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
+        let read = |content: &[u8]| {
+            let (reader, mut writer) = std::io::pipe().unwrap();
+            writer.write_all(content).unwrap();
+            drop(writer);
+            read_certificates(Path::new(&format!("/dev/fd/{}", reader.as_raw_fd())))
+        };
+        let der = made.cert.der().to_vec();
+        for content in [der.as_slice(), made.cert.pem().as_bytes()] {
+            assert_eq!(read(content).unwrap(), std::slice::from_ref(&der));
+        }
+        assert!(matches!(read(b"text"), Err(RootsFileError::Empty)));
+        let endless = read_certificates(Path::new("/dev/zero"));
+        assert!(matches!(endless, Err(RootsFileError::TooLarge)));
+    }
 }

@@ -16,6 +16,7 @@ use chancery_api::spire::api::types::Bundle;
 use chancery_client::attest::get_bundle;
 use chancery_client::tls::{Trust, TrustError, is_stranger};
 use chancery_identity::id::TrustDomain;
+use chancery_tls::roots_file::read_certificates;
 use futures::future::join_all;
 use tonic::Status;
 
@@ -189,23 +190,27 @@ async fn first_admin(named: &TargetConfig) -> Result<(AdminChannel, Bundle), Tar
 
 /// The configured trust bundle, or the one that the server returned.
 fn trust(named: &TargetConfig, server_bundle: Bundle) -> Result<Trust, TargetError> {
-    let wrong = |path: String| move |cause| TargetError::Bundle { path, cause };
-    let Some(path) = &named.bundle else {
-        let trust_domain = TrustDomain::parse(&server_bundle.trust_domain);
-        return Ok(Trust {
-            trust_domain: trust_domain.map_err(|e| wrong("of the server".into())(e.into()))?,
-            roots: server_bundle
+    let trust_domain =
+        TrustDomain::parse(&server_bundle.trust_domain).map_err(|e| TargetError::Bundle {
+            path: "of the server".into(),
+            cause: e.into(),
+        })?;
+    let roots = match &named.bundle {
+        Some(path) => read_certificates(path).map_err(|e| TargetError::File {
+            path: path.clone(),
+            why: e.to_string(),
+        })?,
+        None => Vec::from_iter(
+            server_bundle
                 .x509_authorities
                 .into_iter()
-                .map(|root| root.asn1)
-                .collect(),
-        });
+                .map(|root| root.asn1),
+        ),
     };
-    let pem = std::fs::read(path).map_err(|e| TargetError::File {
-        path: path.clone(),
-        why: e.to_string(),
-    })?;
-    Trust::from_pem(&server_bundle.trust_domain, &pem).map_err(wrong(path.display().to_string()))
+    Ok(Trust {
+        trust_domain,
+        roots,
+    })
 }
 
 /// Requests the bundle of a server, which needs no client certificate. Errors contain its address.

@@ -18,22 +18,21 @@ prints() {
 echo 'class App { public static void main(String[] a) throws Exception { System.out.println("started"); Thread.sleep(200000); } }' >App.java
 javac App.java
 printf '#!/bin/sh\nexec "$@"\n' >wrapper
-printf '#!/bin/sh\ntrap reload HUP\nexec "$@"\n' >trapping-wrapper
 printf '#!/bin/sh\ntrap "echo reloaded" 1\necho started\nwhile :; do sleep 0.1; done\n' >bin/listener
 printf '#!/bin/sh\n"$@" &\ntrap "kill -HUP $!" HUP\nuntil wait; do :; done\n' >forwarding
-chmod +x forwarding wrapper trapping-wrapper bin/listener
+chmod +x forwarding wrapper bin/listener
 
 start 'ended after the signal.*-restart or -reload' -signal HUP -- java App
 warning='is not sent.*-restart or -reload'
-for wrapper in env ./wrapper ./trapping-wrapper ./forwarding; do
+for wrapper in env ./wrapper ./forwarding; do
     start "$warning" -- "$wrapper" java App
     start "$warning" -- "$wrapper" ./program
 done
 start "$warning" -- listener
 start "$warning" -- timeout 1h ./program
-start reloaded -- ./program reload
-start reloaded -- ./wrapper ./program reload
-start reloaded -- ./trapping-wrapper ./program reload
+start "$warning" -- ./program reload
+start reloaded -signal HUP -- ./program reload
+start reloaded -signal HUP -- ./wrapper ./program reload
 start reloaded -signal HUP -- listener
 start reloaded -signal HUP -- ./forwarding ./program reload
 

@@ -28,9 +28,6 @@ impl Bundles {
         let mut client = self.common.connect().await?;
         let x509 = self.common.within(client.x509_bundles()).await?.bundles;
         let jwt = self.common.within(client.jwt_bundles()).await?.bundles;
-        if let Some(dir) = &self.write {
-            files::create_shared_folder(dir)?;
-        }
         let mut output = String::new();
         for (id, der) in x509.iter().filter(|(_, der)| !der.is_empty()) {
             let roots = split_certificates(der).with_context(|| format!("the bundle of {id}"))?;

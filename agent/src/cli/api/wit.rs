@@ -73,7 +73,6 @@ impl Fetch {
 
 /// Writes each token and its key, and returns the lines to print.
 fn write(dir: &Path, svids: &[Witsvid]) -> anyhow::Result<String> {
-    files::create_shared_folder(dir)?;
     let mut output = String::new();
     for (n, svid) in svids.iter().enumerate() {
         for (what, ending, content) in [

@@ -83,7 +83,6 @@ pub(super) fn read(answer: &X509svidResponse) -> Result<(Vec<Svid>, Federated), 
 
 /// Writes the same files as SPIRE's agent, and returns the lines to print.
 fn write(dir: &Path, svids: &[Svid], federated: &Federated) -> anyhow::Result<String> {
-    files::create_shared_folder(dir)?;
     let mut output = String::new();
     for (n, svid) in svids.iter().enumerate() {
         for (what, name, mode, pem) in [

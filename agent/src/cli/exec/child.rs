@@ -46,29 +46,23 @@ pub(super) struct Child {
     /// The processes that must end with the command, once it is asked to stop.
     descendants: Vec<Descendant>,
     stopping_since: Option<Instant>,
-    /// The signal for a renewal, until the command handles it.
-    pending: Option<Signal>,
+    /// The notification of a renewal, until the command can receive it.
+    pending: Option<OnRenewal>,
     /// The reason why a renewal may have no effect is logged once.
-    has_warned: bool,
+    must_warn: bool,
     /// The last renewal signal, and when it was sent.
     signalled: Option<(Signal, Instant)>,
-    /// The user has not chosen what happens at a renewal, so the command started with SIGHUP ignored.
-    has_default_signal: bool,
-    /// The command started in a terminal, with SIGHUP ignored.
-    ignores_terminal: bool,
 }
 
 impl Child {
+    /// `is_only_receiver`: no other process is notified, so a renewal that it misses deserves a warning.
     pub(super) fn start(
         command: &[OsString],
         variables: &Variables,
-        has_default_signal: bool,
+        is_only_receiver: bool,
     ) -> io::Result<Self> {
         let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let mut command = tokio::process::Command::new(program);
-        if has_default_signal {
-            hangup::ignore_in(&mut command);
-        }
         command.args(arguments).envs(variables.clone());
         Ok(Self {
             process: command.kill_on_drop(true).spawn()?,
@@ -76,10 +70,8 @@ impl Child {
             descendants: Vec::new(),
             stopping_since: None,
             pending: None,
-            has_warned: false,
+            must_warn: is_only_receiver,
             signalled: None,
-            has_default_signal,
-            ignores_terminal: has_default_signal && terminal().is_some(),
         })
     }
 
@@ -130,11 +122,7 @@ impl Child {
     }
 
     /// Forwards a signal that this process received.
-    pub(super) fn forward(&mut self, mut signal: Signal) {
-        if signal == Signal::HUP && self.ignores_terminal && terminal().is_none() {
-            // The terminal was closed, which must still end the command.
-            signal = Signal::TERM;
-        }
+    pub(super) fn forward(&mut self, signal: Signal) {
         if matches!(signal, Signal::INT | Signal::QUIT | Signal::TERM) {
             self.state = State::End;
         }
@@ -153,47 +141,57 @@ impl Child {
             }
             // It is stopping. If it starts again, it reads the new files.
             OnRenewal::Restart => {}
-            OnRenewal::Send(signal) => {
-                self.pending = Some(signal);
+            OnRenewal::Default | OnRenewal::Send(_) => {
+                self.pending = Some(how);
                 self.send_pending();
             }
         }
     }
 
     fn send_pending(&mut self) {
-        let (Some(signal), Some(pid)) = (self.pending.take(), self.pid()) else {
+        let (Some(how), Some(command)) = (self.pending.take(), self.pid()) else {
             return;
         };
-        let forwards = self.has_default_signal && descendants::is_forwarder(pid);
-        match handles(pid, signal) {
-            Ok(true) if forwards && !descendants::can_reload(pid) => {
-                self.pending = Some(signal);
-                self.warn(
-                    signal,
-                    "is not sent because it could end the program behind the command",
-                );
+        let (signal, receivers) = match how {
+            OnRenewal::Send(signal) => (signal, vec![command]),
+            _ => (Signal::HUP, hangup::receivers(command)),
+        };
+        // Most signals would end a process without a handler.
+        let is_handled = receivers
+            .iter()
+            .try_fold(true, |all, pid| handles(*pid, signal).map(|one| all && one));
+        let why = match is_handled {
+            Ok(true) if receivers.is_empty() => {
+                "is not sent because it could end the command".into()
             }
-            Ok(true) => {
-                self.signalled = Some((signal, Instant::now()));
-                self.send(signal);
+            Ok(true) => return self.send_renewal(signal, &receivers),
+            Ok(false) => "is not sent until the command handles it".into(),
+            Err(error) => format!("is not sent because of {error}"),
+        };
+        // The program may still be starting, and have read the earlier files.
+        self.pending = Some(how);
+        self.warn(signal, &why);
+    }
+
+    fn send_renewal(&mut self, signal: Signal, receivers: &[Pid]) {
+        self.signalled = Some((signal, Instant::now()));
+        if matches!(signal, Signal::TERM) {
+            descendants::add(self.pid(), &mut self.descendants);
+        }
+        for pid in receivers {
+            if let Err(error) = kill_process(*pid, signal) {
+                self.warn(signal, &format!("is not sent to process {pid}: {error}"));
             }
-            // Most signals would end a command without a handler. It may still be starting, and
-            // have read the earlier files.
-            Ok(false) => {
-                self.pending = Some(signal);
-                self.warn(signal, "is not sent until the command handles it");
-            }
-            Err(error) => self.warn(signal, &format!("is not sent because of {error}")),
         }
     }
 
     fn warn(&mut self, signal: Signal, why: &str) {
-        if !std::mem::replace(&mut self.has_warned, true) {
+        if std::mem::take(&mut self.must_warn) {
             let name = signals::name(signal);
             log(&format!(
-                "the files were renewed; {name} {why}. The command may keep its old \
-                 SVID until that expires: use -restart or -reload, -signal NAME if it reloads on a signal \
-                 (a shell script with a trap for SIGHUP needs -signal HUP), or -signal none if it rereads the files by itself"
+                "the files were renewed; {name} {why}. The command may keep its old SVID until that expires: \
+                 use -signal HUP if it reloads on that signal, -signal none if it rereads the files by itself, \
+                 or else -restart or -reload"
             ));
         }
     }
@@ -241,11 +239,8 @@ fn catches(status: &str, signal: Signal) -> bool {
 
 /// A terminal sends Ctrl-C to all foreground processes, the command included.
 fn is_in_foreground() -> bool {
-    terminal().is_some_and(|terminal| rustix::termios::tcgetpgrp(terminal) == Ok(getpgrp()))
-}
-
-fn terminal() -> Option<std::fs::File> {
-    std::fs::File::open("/dev/tty").ok()
+    std::fs::File::open("/dev/tty")
+        .is_ok_and(|terminal| rustix::termios::tcgetpgrp(terminal) == Ok(getpgrp()))
 }
 
 /// The exit code that shells use.

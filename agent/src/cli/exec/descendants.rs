@@ -4,6 +4,7 @@
 //! programs such as nginx must stop their workers themselves.
 
 use std::fs::{read, read_dir, read_link, read_to_string};
+use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -12,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a script to stop its programs. It runs no trap while one is in the foreground.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
-const PROCESSES_MAX: usize = 4096;
+pub(super) const PROCESSES_MAX: usize = 4096;
 const SHELLS: [&str; 7] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "zsh"];
 
 pub(super) struct Descendant {
@@ -47,7 +48,7 @@ impl Descendant {
             return kill_process(self.pid, Signal::KILL).is_ok();
         }
         let is_orphan = now.parent != self.parent;
-        if is_orphan || (waited >= SCRIPT_TIMEOUT && runs(self.parent, &SHELLS) == Some(true)) {
+        if is_orphan || (waited >= SCRIPT_TIMEOUT && runs(self.parent, &SHELLS)) {
             self.is_signalled = self.is_signalled || kill_process(self.pid, Signal::TERM).is_ok();
         }
         true
@@ -58,35 +59,33 @@ impl Descendant {
 pub(super) fn add(command: Option<Pid>, list: &mut Vec<Descendant>) {
     let mut parents = Vec::from_iter(command);
     while let Some(parent) = parents.pop() {
-        let threads = read_dir(format!("/proc/{parent}/task"));
-        for thread in threads.into_iter().flatten().flatten() {
-            let children = read_to_string(thread.path().join("children")).unwrap_or_default();
-            let parse = |pid: &str| Descendant::read(Pid::from_raw(pid.parse().ok()?)?);
-            for child in children.split(' ').filter_map(parse) {
-                parents.extend((list.len() < PROCESSES_MAX).then_some(child.pid));
-                if list.len() < PROCESSES_MAX && list.iter().all(|known| known.pid != child.pid) {
-                    list.push(child);
-                }
+        for child in children(parent).filter_map(Descendant::read) {
+            parents.extend((list.len() < PROCESSES_MAX).then_some(child.pid));
+            if list.len() < PROCESSES_MAX && list.iter().all(|known| known.pid != child.pid) {
+                list.push(child);
             }
         }
     }
 }
 
-/// Whether the command is a program that handles signals only to forward them.
-pub(super) fn is_forwarder(command: Pid) -> bool {
-    runs(command, &["sudo", "timeout"]) == Some(true)
+/// The processes that a process has started.
+pub(super) fn children(parent: Pid) -> impl Iterator<Item = Pid> {
+    let threads = read_dir(format!("/proc/{parent}/task"));
+    threads.into_iter().flatten().flatten().flat_map(|thread| {
+        let children = read_to_string(thread.path().join("children")).unwrap_or_default();
+        let parse = |pid: &str| Pid::from_raw(pid.parse().ok()?);
+        Vec::from_iter(children.split(' ').filter_map(parse))
+    })
 }
 
-/// Whether a process below the command handles SIGHUP, and none runs Java or Go, whose handlers may exit.
-pub(super) fn can_reload(command: Pid) -> bool {
-    let mut below = Vec::new();
-    add(Some(command), &mut below);
-    let pids = || below.iter().map(|child| child.pid);
-    let reloads = |pid| super::child::handles(pid, Signal::HUP).unwrap_or(false);
-    pids().any(reloads) && !pids().any(super::hangup::is_java_or_go)
-}
-
-fn runs(pid: Pid, names: &[&str]) -> Option<bool> {
-    let program = read_link(format!("/proc/{pid}/exe")).ok()?;
-    Some(names.iter().any(|name| program.ends_with(name)))
+/// Whether the program of a process has one of these file names. For a script, that is its interpreter.
+pub(super) fn runs(pid: Pid, names: &[&str]) -> bool {
+    let name = match read_link(format!("/proc/{pid}/exe")) {
+        Ok(program) => program.to_string_lossy().into_owned(),
+        // The link is hidden if the process has another user or more capabilities.
+        Err(_) => read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default(),
+    };
+    // The upgrade of a package deletes the file of a running program.
+    let program = Path::new(name.trim_end().trim_end_matches(" (deleted)"));
+    names.iter().any(|name| program.ends_with(name))
 }

@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use chancery_base::OpenFolder;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::files::{self, File};
@@ -52,11 +53,14 @@ impl SvidFolder {
         match self {
             Self::Private(folder) => folder.replace(&files),
             Self::Shared { path, written } => {
-                let is_current =
-                    |file: &File| written.contains(file) && path.join(&file.name).exists();
                 // Another program may have removed the folder.
-                files::create_shared_folder(path)?;
-                files::replace_all(path, files.iter().filter(|file| !is_current(file)))?;
+                let folder = files::create_shared_folder(path)?;
+                let is_current = |file: &File| {
+                    let found = folder.path().join(&file.name).symlink_metadata();
+                    written.contains(file) && found.is_ok_and(|found| found.is_file())
+                };
+                files::replace_all(folder.path(), files.iter().filter(|file| !is_current(file)))
+                    .with_context(|| path.display().to_string())?;
                 *written = files;
                 Ok(())
             }
@@ -67,6 +71,7 @@ impl SvidFolder {
 /// A private folder. Its files are removed when this value is dropped.
 pub(super) struct PrivateFolder {
     path: PathBuf,
+    folder: OpenFolder,
     /// The folder was created here, and is removed too.
     is_new: bool,
     /// Locks the folder against other processes.
@@ -81,14 +86,10 @@ impl PrivateFolder {
     fn open(dir: Option<&Path>) -> anyhow::Result<Self> {
         let (path, is_new) = match dir {
             Some(dir) => {
-                let made = std::fs::DirBuilder::new().mode(0o700).create(dir);
-                let is_new = made.is_ok();
-                if let Err(error) = made
-                    && error.kind() != io::ErrorKind::AlreadyExists
-                {
-                    return Err(error).with_context(|| format!("cannot create {}", dir.display()));
-                }
-                (std::path::absolute(dir)?, is_new)
+                let path = std::path::absolute(dir)?;
+                let is_new =
+                    create(&path).with_context(|| format!("cannot create {}", dir.display()))?;
+                (path, is_new)
             }
             None => {
                 let private = std::fs::Permissions::from_mode(0o700);
@@ -101,10 +102,10 @@ impl PrivateFolder {
             }
         };
         let shown = path.display();
-        let lock = std::fs::File::open(&path).with_context(|| format!("{shown}"))?;
+        let folder = OpenFolder::open(&path).with_context(|| format!("{shown}"))?;
+        let lock = std::fs::File::open(folder.path()).with_context(|| format!("{shown}"))?;
         let found = lock.metadata()?;
         let me = rustix::process::geteuid().as_raw();
-        ensure!(found.is_dir(), "{shown} is not a folder");
         ensure!(
             found.uid() == me,
             "{shown} belongs to another user; use another folder"
@@ -127,22 +128,39 @@ impl PrivateFolder {
             "{} already exists; use another folder",
             link.display()
         );
-        clear(&path).with_context(|| format!("cannot clear {shown}"))?;
+        clear(folder.path()).with_context(|| format!("cannot clear {shown}"))?;
         Ok(Self {
             path,
+            folder,
             is_new,
             _lock: lock,
         })
     }
 
     fn replace(&self, files: &[File]) -> anyhow::Result<()> {
-        generations::replace(&self.path, 0o700, files)
+        generations::replace(self.folder.path(), 0o700, files)
+            .with_context(|| self.path.display().to_string())
+    }
+}
+
+/// Creates a private folder in an existing one. Returns `false` if it is there already.
+fn create(path: &Path) -> io::Result<bool> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+        return Ok(false);
+    };
+    let parent = OpenFolder::open(parent)?;
+    match std::fs::DirBuilder::new()
+        .mode(0o700)
+        .create(parent.path().join(name))
+    {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        made => made.map(|()| true),
     }
 }
 
 impl Drop for PrivateFolder {
     fn drop(&mut self) {
-        let mut cleared = clear(&self.path);
+        let mut cleared = clear(self.folder.path());
         if self.is_new {
             cleared = cleared.and_then(|()| std::fs::remove_dir(&self.path));
         }

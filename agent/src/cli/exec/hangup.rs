@@ -1,47 +1,26 @@
-//! Keeps the default signal for renewals, SIGHUP, from ending the command.
+//! Finds the processes that get SIGHUP if no flag says what happens at a renewal.
 //!
-//! The runtimes of Java, Go and Ruby install a handler that exits. From outside it looks like a
-//! handler that reloads. They install none if they start with SIGHUP ignored, as under nohup(1),
-//! while programs that reload still install theirs. But a shell cannot trap a signal that was
-//! ignored at its start, so a script that reloads in a trap needs `-signal HUP`.
+//! A handler does not prove that a program reloads. Java, Go and Ruby exit in theirs, and a launcher
+//! forwards the signal to a program that may not even be its child. So the signal goes only to programs
+//! that are known to reload, and never through their launcher.
 
-// The standard library has no safe way to start a process with an ignored signal, and container
-// images may lack a shell that could do it.
-#![allow(unsafe_code)]
-
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
-
-use nix::libc;
 use rustix::process::Pid;
 
-/// Go's note is near the start of a program.
-const PROGRAM_BYTES_MAX: u64 = 256 * 1024;
-/// Type and name of the ELF note with Go's build ID.
-const GO_NOTE: &[u8] = b"\x04\0\0\0Go\0\0";
+use super::descendants::{PROCESSES_MAX, children, runs};
 
-/// Makes the command start with SIGHUP ignored.
-pub(super) fn ignore_in(command: &mut tokio::process::Command) {
-    // SAFETY: between fork and exec, the closure calls only signal(2), which is async-signal-safe.
-    unsafe {
-        command.pre_exec(|| {
-            libc::signal(libc::SIGHUP, libc::SIG_IGN);
-            Ok(())
-        });
+/// They read their certificates again on SIGHUP.
+const RELOADING: [&str; 3] = ["nginx", "nginx-debug", "postgres"];
+
+/// The main processes of such programs: the command, or processes below it. They notify their workers.
+pub(super) fn receivers(command: Pid) -> Vec<Pid> {
+    let mut found = Vec::new();
+    let mut rest = vec![command];
+    for _ in 0..PROCESSES_MAX {
+        match rest.pop() {
+            Some(pid) if runs(pid, &RELOADING) => found.push(pid),
+            Some(pid) => rest.extend(children(pid)),
+            None => break,
+        }
     }
-}
-
-/// Whether a process runs Java or Go.
-pub(super) fn is_java_or_go(pid: Pid) -> bool {
-    let program = PathBuf::from(format!("/proc/{}/exe", pid.as_raw_nonzero()));
-    let maps = std::fs::read(program.with_file_name("maps")).unwrap_or_default();
-    let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|found| found == part);
-    has(&maps, b"/libjvm.so") || read_start(&program).is_some_and(|start| has(&start, GO_NOTE))
-}
-
-fn read_start(program: &Path) -> Option<Vec<u8>> {
-    let mut start = Vec::new();
-    let file = std::fs::File::open(program).ok()?;
-    file.take(PROGRAM_BYTES_MAX).read_to_end(&mut start).ok()?;
-    Some(start)
+    found
 }

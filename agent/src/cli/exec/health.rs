@@ -54,7 +54,7 @@ impl Health {
                     None => Some("waiting for an identity"),
                     Some(end) => (end <= environment::now()).then_some("an SVID has expired"),
                 };
-                Some(Page::health("files", problem))
+                Some(std::future::ready(Page::health("files", problem)))
             }));
         }
         Ok(Self {

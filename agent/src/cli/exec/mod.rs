@@ -7,6 +7,7 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | `formats`, `pkcs12` | the files and their content |
+//! | `choice` | selects the identity, and keeps it |
 //! | `sources` | follows the Workload API and builds the files |
 //! | `platform`, `platform_token` | gets them from a server instead, for the token of a platform |
 //! | `folder` | writes them |
@@ -15,6 +16,7 @@
 //! | `health` | the health endpoint |
 
 mod child;
+mod choice;
 mod descendants;
 mod folder;
 mod formats;
@@ -29,12 +31,13 @@ mod signals;
 mod sources;
 
 use std::ffi::OsString;
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use chancery_base::log_file::LogFile;
 use chancery_base::printable;
 use chancery_base::service_manager::ServiceManager;
 use clap::Args;
@@ -44,13 +47,14 @@ use rustix::process::Signal;
 use super::api::duration;
 use crate::cli::socket;
 use child::{Child, Exit};
+use choice::Choice;
 use folder::SvidFolder;
 use formats::Formats;
 use health::{Health, HealthFlags};
 use platform::PlatformFlags;
 use reload::{Action, Reload};
 use signals::{OnRenewal, Signals};
-use sources::{Choice, Sources};
+use sources::Sources;
 
 /// Pause before files are written again, for example after the disk was full.
 const WRITE_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -60,6 +64,9 @@ const PLATFORM_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The status in systemd while nothing fails.
 const RUNNING: &str = "Keeping the SVID files renewed";
+
+/// Standard error. Lines wait in memory while its reader hangs, so that renewals continue.
+static LOG: LazyLock<Option<LogFile>> = LazyLock::new(|| LogFile::standard_error().ok());
 
 /// Environment variables with the paths of the files.
 type Variables = Vec<(&'static str, PathBuf)>;
@@ -85,7 +92,7 @@ pub(super) struct Exec {
     /// Writes the files directly into this folder, which others may use, and leaves them there
     #[arg(long, value_name = "DIR", conflicts_with = "dir", value_parser = chancery_cli::not_stdout())]
     write: Option<PathBuf>,
-    /// SPIFFE ID of the identity to use (default: the first identity)
+    /// SPIFFE ID of the identity to use (default: the one that is first when exec starts)
     #[arg(long = "spiffeID", value_name = "ID")]
     spiffe_id: Option<String>,
     /// Hint of the identity to use
@@ -96,7 +103,7 @@ pub(super) struct Exec {
     #[arg(long, value_parser = duration)]
     timeout: Option<Duration>,
     /// Signal sent to the command after a renewal, if the command handles it: HUP, USR1, USR2,
-    /// WINCH, INT, QUIT, TERM or none (default: HUP, but not to programs such as Java, which exit on it)
+    /// WINCH, INT, QUIT, TERM or none (default: HUP for nginx and PostgreSQL, else none)
     #[arg(long)]
     signal: Option<OnRenewal>,
     /// Stops the command with SIGTERM after a renewal and starts it again
@@ -106,7 +113,7 @@ pub(super) struct Exec {
     /// succeeds
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["signal", "restart"])]
     reload: Option<String>,
-    /// Also sends the signal to the process whose ID is in this file
+    /// Sends the signal of -signal, or else HUP, to the process whose ID is in this file
     #[arg(long = "pidFile", value_name = "FILE", conflicts_with_all = ["restart", "reload"])]
     pid_file: Option<PathBuf>,
     /// Continues when the command ends, and starts it again after the next renewal
@@ -140,6 +147,12 @@ impl Exec {
         if init::is_init() {
             return init::run().await;
         }
+        let result = self.keep_files().await;
+        LOG.iter().for_each(LogFile::finish);
+        result
+    }
+
+    async fn keep_files(self) -> anyhow::Result<ExitCode> {
         let mut signals = Signals::listen()?;
         let formats = self.formats.clone().prepare(self.write.is_none())?;
         let mut folder = match &self.write {
@@ -147,10 +160,7 @@ impl Exec {
             None => SvidFolder::private(self.dir.as_deref())?,
         };
         let variables = formats.variables(&folder.path_of_files());
-        let choice = Choice {
-            spiffe_id: self.spiffe_id.clone(),
-            hint: self.hint.clone(),
-        };
+        let choice = Choice::new(self.spiffe_id.clone(), self.hint.clone());
         let platform = self.platform.source(&choice, &formats)?;
         let timeout = self.timeout.or(platform.as_ref().map(|_| PLATFORM_TIMEOUT));
         let mut sources = match platform {
@@ -191,11 +201,10 @@ impl Exec {
         variables: Variables,
         manager: Option<ServiceManager>,
     ) -> anyhow::Result<ExitCode> {
-        let has_default_signal = self.signal.is_none() && self.reload.is_none() && !self.restart;
         let start = || {
             let command = (!self.command.is_empty()).then_some(&self.command);
             command
-                .map(|c| Child::start(c, &variables, has_default_signal))
+                .map(|c| Child::start(c, &variables, self.pid_file.is_none()))
                 .transpose()
         };
         let mut child = match start() {
@@ -244,10 +253,12 @@ impl Exec {
 
     /// What happens after a renewal: for other programs, and for the command.
     fn notifications(&self, variables: Variables) -> (Option<Action>, OnRenewal) {
-        let chosen = self.signal.unwrap_or(OnRenewal::Send(Signal::HUP));
+        let chosen = self.signal.unwrap_or(OnRenewal::Default);
         match (self.reload.clone(), self.pid_file.clone(), chosen) {
             (Some(line), ..) => (Some(Action::Run(line, variables)), OnRenewal::Nothing),
             (_, Some(file), OnRenewal::Send(signal)) => (Some(Action::Send(signal, file)), chosen),
+            // The flag asks for the signal, but only for the process that it names.
+            (_, Some(file), OnRenewal::Default) => (Some(Action::Send(Signal::HUP, file)), chosen),
             _ if self.restart => (None, OnRenewal::Restart),
             _ => (None, chosen),
         }
@@ -303,6 +314,7 @@ fn show(manager: Option<&ServiceManager>, status: &str) {
 
 /// Logs to standard error, which the command uses too.
 fn log(text: &str) {
-    // The command continues even if nobody reads the log.
-    let _ = writeln!(std::io::stderr(), "chancery-agent: {}", printable(text));
+    if let Some(log) = &*LOG {
+        log.write_lines(format!("chancery-agent: {}\n", printable(text)).as_bytes());
+    }
 }

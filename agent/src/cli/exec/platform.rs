@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -13,15 +13,17 @@ use chancery_client::credentials::{self, WorkloadKeyType};
 use chancery_client::workload::Svid;
 use chancery_http_client::{Client, Request, Roots, Tls};
 use chancery_identity::{bundle, pem};
+use chancery_tls::roots_file::read_certificates;
 use clap::Args;
 use futures::{StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::Value;
 use url::{Url, form_urlencoded};
 
+use super::choice::Choice;
 use super::formats::Formats;
 use super::platform_token::TokenSource;
-use super::sources::{Choice, Failure, Part, Source};
+use super::sources::{Failure, Part, Source};
 use crate::clock::sleep_unless_clock_steps;
 
 /// A server may wait 5 s for the platform's keys, and 10 s in its queue.
@@ -63,8 +65,6 @@ struct Platform {
     token: TokenSource,
     choice: Choice,
     key_type: WorkloadKeyType,
-    /// The first SPIFFE ID that it has received. A running job keeps its identity.
-    first_id: OnceLock<String>,
     formats: Formats,
 }
 
@@ -101,8 +101,9 @@ impl PlatformFlags {
         }
         let mut client = Client::builder().time_limit(REQUEST_LIMIT);
         if let Some(path) = &self.ca_file {
-            let text = chancery_config::read_text(path).map_err(|why| anyhow!("-caFile {why}"))?;
-            let roots = Roots::new(certificates(&text).context("-caFile")?);
+            let found = read_certificates(path)
+                .map_err(|why| anyhow!("-caFile {}: {why}", path.display()))?;
+            let roots = Roots::new(found);
             let tls = Tls::trusting(roots.context("-caFile has no CA certificate")?).build();
             client = client.tls(tls.map_err(anyhow::Error::msg)?);
         }
@@ -112,7 +113,6 @@ impl PlatformFlags {
             token: self.token.clone(),
             choice: choice.clone(),
             key_type: self.key_type,
-            first_id: OnceLock::new(),
             formats: formats.clone(),
         });
         let backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
@@ -186,17 +186,11 @@ impl Platform {
     }
 
     async fn post(&self, token: &str, name: &str, values: &[String]) -> Result<Response, Failure> {
-        let Choice { spiffe_id, hint } = &self.choice;
         let form = form_urlencoded::Serializer::new(String::new())
             .append_pair("token", token)
             .extend_pairs(values.iter().map(|value| (name, value)))
-            .extend_pairs(
-                self.first_id
-                    .get()
-                    .or(spiffe_id.as_ref())
-                    .map(|id| ("spiffe_id", id)),
-            )
-            .extend_pairs(hint.iter().map(|hint| ("hint", hint)))
+            .extend_pairs(self.choice.spiffe_id().map(|id| ("spiffe_id", id)))
+            .extend_pairs(self.choice.hint.iter().map(|hint| ("hint", hint)))
             .finish();
         let request = Request::post(self.url.clone(), form)
             .header("content-type", "application/x-www-form-urlencoded");
@@ -216,7 +210,7 @@ impl Platform {
         if status.is_success() {
             let issued: Response = serde_json::from_slice(&body)
                 .with_context(|| format!("the response of {url} is malformed"))?;
-            self.first_id.get_or_init(|| issued.spiffe_id.clone());
+            self.choice.keep([&issued.spiffe_id, ""])?;
             return Ok(issued);
         }
         // A response without a description is from a proxy.

@@ -76,6 +76,8 @@ pub(super) fn exit_code(signal: i32) -> ExitCode {
 pub(super) enum OnRenewal {
     /// Not at all.
     Nothing,
+    /// No flag was given: by SIGHUP, but only [programs that are known to reload](super::hangup).
+    Default,
     /// By a signal, if the command handles it.
     Send(Signal),
     /// By a restart.

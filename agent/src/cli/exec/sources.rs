@@ -8,10 +8,11 @@ use chancery_base::environment;
 use chancery_base::service_manager::ServiceManager;
 use chancery_client::workload::{Client, ClientError, Socket, Svid, Updates};
 use chancery_identity::bundle::split_certificates;
+use futures::StreamExt as _;
 use futures::future::OptionFuture;
 use futures::stream::{self, BoxStream, SelectAll};
-use futures::{StreamExt as _, TryStreamExt as _};
 
+use super::choice::Choice;
 use super::formats::{Formats, JwtFile, X509Content};
 use super::{log, show};
 use crate::clock::sleep_unless_clock_steps;
@@ -24,29 +25,6 @@ const FETCH_LIMIT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// How long the first request for a JWT-SVID waits for the X.509-SVID.
 const CERTIFICATE_WAIT: Duration = Duration::from_secs(2);
-
-/// Selects one of a workload's identities.
-#[derive(Clone)]
-pub(super) struct Choice {
-    pub(super) spiffe_id: Option<String>,
-    pub(super) hint: Option<String>,
-}
-
-impl Choice {
-    /// The first SVID that matches; `names` returns its SPIFFE ID and hint.
-    fn find<'a, T>(
-        &self,
-        svids: &'a [T],
-        names: fn(&T) -> [&str; 2],
-    ) -> Result<&'a T, ClientError> {
-        let is = |wanted: &Option<String>, found| wanted.as_ref().is_none_or(|w| w == found);
-        let found = svids.iter().find(|svid| {
-            let [id, hint] = names(svid);
-            is(&self.spiffe_id, id) && is(&self.hint, hint)
-        });
-        found.ok_or(ClientError::NotAmongThem(svids.len()))
-    }
-}
 
 /// The files from one call of the Workload API, or those for the token of a platform.
 #[derive(Clone, PartialEq, Eq)]
@@ -194,11 +172,11 @@ struct Context {
 }
 
 impl Context {
-    fn svid(&self, response: &api::X509svidResponse) -> Result<Svid, ClientError> {
-        Svid::read(
-            self.choice
-                .find(&response.svids, |svid| [&svid.spiffe_id, &svid.hint])?,
-        )
+    fn svid(&self, response: &api::X509svidResponse) -> Result<Svid, Failure> {
+        let svid = self
+            .choice
+            .find(&response.svids, |svid| [&svid.spiffe_id, &svid.hint])?;
+        Ok(Svid::read(svid)?)
     }
 
     /// `last` is used again if its content is the same: each PKCS#12 file has other salts.
@@ -206,7 +184,7 @@ impl Context {
         &self,
         response: &api::X509svidResponse,
         last: &mut Option<(X509Content, Part)>,
-    ) -> Result<Part, ClientError> {
+    ) -> Result<Part, Failure> {
         let svid = self.svid(response)?;
         let expires_at = svid.expires_at;
         let federated = response.federated_bundles.values();
@@ -220,7 +198,7 @@ impl Context {
         Ok(part.clone())
     }
 
-    async fn jwt_bundles(&self, response: api::JwtBundlesResponse) -> Result<Part, ClientError> {
+    async fn jwt_bundles(&self, response: api::JwtBundlesResponse) -> Result<Part, Failure> {
         let mut own = response.bundles.keys().next().cloned().unwrap_or_default();
         if response.bundles.len() > 1 && self.formats.has_jwks() {
             // Only an SVID shows which trust domain is the workload's.
@@ -233,10 +211,10 @@ impl Context {
         })
     }
 
-    async fn jwt(&self, file: &JwtFile) -> Result<Part, ClientError> {
+    async fn jwt(&self, file: &JwtFile) -> Result<Part, Failure> {
         let request = api::JwtsvidRequest {
             audience: file.audience.clone(),
-            spiffe_id: self.choice.spiffe_id.clone().unwrap_or_default(),
+            spiffe_id: self.choice.spiffe_id().unwrap_or_default().to_owned(),
         };
         let response = async {
             Client::connect(&self.socket)
@@ -245,8 +223,9 @@ impl Context {
                 .await
         };
         let response = tokio::time::timeout(FETCH_LIMIT, response).await;
-        let response =
-            response.map_err(|_| tonic::Status::deadline_exceeded("no JWT-SVID in time"))??;
+        let response = response.map_err(|_| {
+            ClientError::from(tonic::Status::deadline_exceeded("no JWT-SVID in time"))
+        })??;
         let token = &self
             .choice
             .find(&response.svids, |svid| [&svid.spiffe_id, &svid.hint])?
@@ -261,11 +240,11 @@ impl Context {
 fn x509(context: Arc<Context>) -> Source {
     let state = (Updates::new(context.socket.clone()), None, context);
     let parts = stream::unfold(state, async |(mut updates, mut last, context)| {
-        let response = updates.next().await;
+        let response = updates.next().await.map_err(Failure::from);
         let part = response.and_then(|response| context.x509(&response, &mut last));
         Some((part, (updates, last, context)))
     });
-    parts.err_into().boxed()
+    parts.boxed()
 }
 
 fn jwt_bundles(context: Arc<Context>) -> Source {
@@ -273,7 +252,7 @@ fn jwt_bundles(context: Arc<Context>) -> Source {
     let parts = stream::unfold(state, async |(mut updates, context)| {
         let part = match updates.next().await {
             Ok(response) => context.jwt_bundles(response).await,
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
         };
         if part.is_err() && context.formats.has_jwks() {
             // The stream may still be open; a new one sends the bundles again.
@@ -282,7 +261,7 @@ fn jwt_bundles(context: Arc<Context>) -> Source {
         }
         Some((part, (updates, context)))
     });
-    parts.err_into().boxed()
+    parts.boxed()
 }
 
 /// Fetches the token after half of its remaining lifetime, and whenever the JWT bundles arrive: at
@@ -309,7 +288,7 @@ fn jwt(context: Arc<Context>, file: JwtFile) -> Source {
                     renewals.start(&context).await;
                     context.jwt(&file).await
                 }
-                Err(error) => Err(error),
+                Err(error) => Err(error.into()),
             };
             let pause = part.as_ref().map_or(RETRY_PAUSE, |part| {
                 let remaining = part.expires_at.saturating_sub(environment::now()).max(0);
@@ -318,7 +297,7 @@ fn jwt(context: Arc<Context>, file: JwtFile) -> Source {
             Some((part, (bundles, renewals, Some(pause), context, file)))
         },
     );
-    parts.err_into().boxed()
+    parts.boxed()
 }
 
 /// Detects new X.509-SVIDs of the chosen identity. It ignores errors, because a token needs no certificate.
@@ -359,27 +338,5 @@ impl Renewals {
         let response = self.updates.next().await.ok()?;
         let svid = choice.find(&response.svids, |svid| [&svid.spiffe_id, &svid.hint]);
         Some(svid.ok()?.x509_svid.clone())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn find_returns_only_the_requested_identity() {
-        let svids = [["a", ""], ["b", "db"]];
-        let found = |id: Option<&str>, hint: Option<&str>| {
-            let choice = Choice {
-                spiffe_id: id.map(str::to_owned),
-                hint: hint.map(str::to_owned),
-            };
-            choice.find(&svids, |svid| *svid).ok().map(|svid| svid[0])
-        };
-        assert_eq!(found(None, None), Some("a"));
-        assert_eq!(found(Some("b"), None), Some("b"));
-        assert_eq!(found(None, Some("db")), Some("b"));
-        assert_eq!(found(Some("a"), Some("db")), None);
-        assert_eq!(found(Some("c"), None), None);
     }
 }

@@ -2,14 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow};
-use chancery_client::tls::Trust;
+use anyhow::anyhow;
 use chancery_config::{parse_toml, read_text};
 use chancery_setup::{JoinRecord, Machine};
+use chancery_tls::roots_file::read_certificates;
 use clap::Args;
 use toml::{Table, Value};
 
 use crate::config::{Config, Overrides};
+use crate::files::certificates_pem;
 
 #[derive(Args)]
 pub(super) struct AttestorFlags {
@@ -61,15 +62,15 @@ impl AttestorFlags {
             ));
         }
         if let Some(source) = &self.trust_bundle {
-            let pem = read(source)?;
-            let trust = Trust::from_pem(config.trust_domain.as_str(), &pem)
-                .with_context(|| format!("-trustBundle {}", source.display()))?;
+            let roots = read_certificates(source)
+                .map_err(|why| anyhow!("-trustBundle {}: {why}", source.display()))?;
+            let pem = certificates_pem(&roots);
             let copy = machine.public("bundle.pem");
             match &state {
                 None => machine.make_room(&copy, pem.as_bytes())?,
-                Some(state) if trust.roots.iter().any(|root| state.roots.contains(root)) => {}
+                Some(state) if roots.iter().any(|root| state.roots.contains(root)) => {}
                 // The roots have rotated since the first run.
-                Some(_) if read(&copy).is_ok_and(|first| first == pem) => {}
+                Some(_) if read_certificates(&copy).is_ok_and(|first| first == roots) => {}
                 Some(_) => {
                     return Err(machine.conflict("-trustBundle has no root of this host's cluster"));
                 }

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use chancery_client::node_keys;
 use chancery_client::tls::{self, Trust};
+use chancery_identity::bundle;
 use chancery_identity::id::TrustDomain;
-use chancery_identity::{bundle, pem};
+use chancery_tls::roots_file::{RootsFileError, read_certificates};
 use rustls::client::Resumption;
 use rustls::{CertificateError, ClientConfig};
 
@@ -18,7 +19,6 @@ use super::Node;
 use super::credentials::{Credentials, Presented};
 use crate::contexts::Context;
 use crate::error::CliError;
-use crate::input;
 
 const UNKNOWN_KEY: &str = "if the cluster was restored or all its nodes were replaced, \
     run `chancery context add` again with -force, or sign in with a new invitation";
@@ -90,15 +90,12 @@ fn by_bundle(context: &Context, presented: &Presented) -> Result<Trust, CliError
 fn from_file(path: &Path, trust_domain: Option<TrustDomain>) -> Result<Trust, CliError> {
     let invalid =
         |why: &str| CliError::Message(format!("the trust bundle {} {why}", path.display()));
-    let file = input::file(&path.to_string_lossy())?;
-    let roots = pem::certificates(&file)
-        .map_err(|error| invalid(&format!("is not a valid PEM file: {error}")))?;
-    let roots: Vec<_> = roots.into_iter().map(|root| root.der).collect();
-    if roots.is_empty() {
-        return Err(invalid(
-            "has no certificate; write it with `chancery bundle show` on a server",
-        ));
-    }
+    let roots = read_certificates(path).map_err(|error| match error {
+        RootsFileError::Empty => {
+            invalid("has no certificate; write it with `chancery bundle show` on a server")
+        }
+        error => invalid(&error.to_string()),
+    })?;
     let mut named = roots
         .iter()
         .filter_map(|root| TrustDomain::parse_name_or_id(&bundle::uri(root)?).ok());

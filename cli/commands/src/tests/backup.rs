@@ -29,6 +29,21 @@ fn backup_save_to_standard_output_writes_only_the_backup() {
 }
 
 #[test]
+fn backup_save_to_a_link_to_a_stream_keeps_the_link() {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, target, out) in [("out", "/dev/stdout", "backup"), ("null", "/dev/null", "")] {
+        let chunk = b"backup".to_vec();
+        let sent = Answer::ok("/chancery.backup.v1.Backup/Save", &SaveResponse { chunk });
+        let link = dir.path().join(name);
+        std::os::unix::fs::symlink(target, &link).unwrap();
+        let line = format!("backup save -file {}", link.display());
+        let outcome = FakeServer::start([sent]).run(&line);
+        assert_eq!((outcome.out.as_str(), outcome.success), (out, true));
+        assert!(link.is_symlink());
+    }
+}
+
+#[test]
 fn backup_save_contradicting_destinations_fail() {
     for flags in [
         "-force",

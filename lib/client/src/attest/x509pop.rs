@@ -18,6 +18,7 @@ use base64::engine::general_purpose::STANDARD;
 use chancery_base::secret_file::{SecretFile, SecretFileError};
 use chancery_identity::pem;
 use chancery_identity::pki::{Certificate, Curve, SubjectKey};
+use chancery_tls::roots_file::read_certificates;
 use rustls::pki_types::PrivateKeyDer;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -304,28 +305,11 @@ impl Key {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, PopError> {
-    let wrong = |why: String| PopError::File {
-        path: path.to_owned(),
-        why,
-    };
-    let length = std::fs::metadata(path).map_err(|e| wrong(e.to_string()))?;
-    if length.len() > FILE_BYTES_MAX as u64 {
-        return Err(wrong(format!("has more than {FILE_BYTES_MAX} bytes")));
-    }
-    std::fs::read(path).map_err(|e| wrong(e.to_string()))
-}
-
-/// The certificates of a PEM file; at least one.
+/// The certificates of a file; at least one.
 fn certificates(path: &Path) -> Result<Vec<Vec<u8>>, PopError> {
-    let why = match pem::certificates(&read(path)?) {
-        Ok(all) if !all.is_empty() => return Ok(all.into_iter().map(|one| one.der).collect()),
-        Ok(_) => "holds no certificate in PEM".to_owned(),
-        Err(error) => format!("is not a valid PEM file: {error}"),
-    };
-    Err(PopError::File {
+    read_certificates(path).map_err(|error| PopError::File {
         path: path.to_owned(),
-        why,
+        why: error.to_string(),
     })
 }
 
@@ -399,7 +383,7 @@ mod tests {
         );
         std::fs::write(&named.certificate, pem("X", b"x")).expect("written");
         let error = Holder::load(&named).err().expect("is refused").to_string();
-        assert!(error.contains("holds no certificate"), "{error}");
+        assert!(error.contains("no certificates found"), "{error}");
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Writes a converted configuration.
 
-use std::fs::OpenOptions;
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io;
 use std::path::Path;
+
+use chancery_base::output::{self, Existing};
 
 /// Creates the file. Only its owner can read it if it has `plugin_data`, which may contain passwords.
 ///
@@ -12,10 +12,7 @@ use std::path::Path;
 pub fn write_converted(path: &Path, toml: &str) -> io::Result<()> {
     let has_secrets = toml.lines().any(|line| line.contains("plugin_data ="));
     let mode = if has_secrets { 0o600 } else { 0o666 };
-    let mut options = OpenOptions::new();
-    let mut file = options.write(true).create_new(true).mode(mode).open(path)?;
-    file.write_all(toml.as_bytes())?;
-    file.sync_all()
+    output::write(path, toml.as_bytes(), mode, Existing::Refuse)
 }
 
 #[cfg(test)]

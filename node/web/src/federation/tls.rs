@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use chancery_http_client::{Roots, Tls};
 use chancery_identity::id::SpiffeId;
-use chancery_identity::pem;
 use chancery_identity::x509_svid::{Purpose, VerifyError, verify_chain};
+use chancery_tls::roots_file::read_certificates;
 use rustls::CertificateError;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -20,9 +20,7 @@ pub(super) fn web_roots(file: Option<&Path>) -> Result<Roots, String> {
         return Roots::system();
     };
     let failed = |why: &dyn Display| format!("{}: {why}", path.display());
-    let bytes = std::fs::read(path).map_err(|error| failed(&error))?;
-    let read = pem::certificates(&bytes).map_err(|error| failed(&error))?;
-    Roots::new(read.into_iter().map(|root| root.der))
+    Roots::new(read_certificates(path).map_err(|error| failed(&error))?)
         .ok_or_else(|| failed(&"it has no certificate that can be used"))
 }
 

@@ -87,7 +87,7 @@ async fn exec_with_a_pid_file_signals_that_process_after_each_renewal() -> anyho
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exec_renewal_by_default_ends_no_runtime_and_reloads_listeners() -> anyhow::Result<()> {
+async fn exec_renewal_ends_no_runtime_by_default_and_signals_on_request() -> anyhow::Result<()> {
     let example = Example::start("files", "").await?;
     entry(&example, "create", "")?;
     chancery_tests::go::build("tests/interop/hangup", &example.path("program"))?;

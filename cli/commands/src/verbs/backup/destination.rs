@@ -1,15 +1,18 @@
-//! Where `backup save` and `backup copy` write: a file, a directory of backups, or standard output.
+//! Where `backup save` and `backup copy` write: a file, a directory of backups, standard output,
+//! a pipe or a device.
 //!
 //! A file is written under a temporary name, readable by its owner alone. It is synced and verified
 //! before it gets its name, so a file with that name is always complete.
 
-use std::io::Write as _;
+use std::fs::File;
+use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::part_file::Part;
 use chancery_admin_client::session::Format;
+use chancery_base::output::{self, Existing};
 use chancery_cli::{STDOUT_IS_TERMINAL, is_stdout};
 use clap::Args;
 
@@ -34,9 +37,14 @@ pub(super) struct Destination {
 
 /// A backup that is being written.
 pub(super) struct Writer {
-    /// `None` for standard output.
-    part: Option<Part>,
+    target: Target,
     destination: Destination,
+}
+
+enum Target {
+    File(Part),
+    Stream(File),
+    StandardOutput,
 }
 
 /// A backup as it was received, not verified yet.
@@ -50,23 +58,42 @@ pub struct ReceivedBackup {
 }
 
 impl Destination {
-    /// Creates the temporary file, unless the backup goes to standard output.
+    /// Creates the temporary file, or opens the stream.
     pub(super) fn open(&self, host: &Host<'_>) -> Result<Writer, CliError> {
-        let part = match &self.directory {
-            Some(directory) => Some(directory::create_part(directory)?),
-            None if !is_stdout(self.file()) => {
-                self.check_free()?;
-                Some(Part::create(self.file())?)
-            }
+        let target = match &self.directory {
+            Some(directory) => Target::File(directory::create_part(directory)?),
+            None if !is_stdout(self.file()) => self.open_file()?,
             None if host.stdout_is_terminal => {
                 return Err(CliError::Flags(STDOUT_IS_TERMINAL));
             }
-            None => None,
+            None => Target::StandardOutput,
         };
         Ok(Writer {
-            part,
+            target,
             destination: self.clone(),
         })
+    }
+
+    fn open_file(&self) -> Result<Target, CliError> {
+        let existing = match self.force {
+            true => Existing::Replace,
+            false => Existing::Refuse,
+        };
+        match output::open_stream(self.file(), existing).map_err(|e| self.write_error(e))? {
+            Some(stream) if stream.is_terminal() => Err(CliError::Flags(
+                "-file is a terminal: name a file or a pipe",
+            )),
+            Some(stream) => Ok(Target::Stream(stream)),
+            None => {
+                self.check_free()?;
+                Part::create(self.file()).map(Target::File)
+            }
+        }
+    }
+
+    fn write_error(&self, source: std::io::Error) -> CliError {
+        let path = self.file().to_owned();
+        CliError::Write { path, source }
     }
 
     /// The value of `-file`, which the parser requires without `-directory`.
@@ -87,19 +114,22 @@ impl Destination {
 
 impl Writer {
     pub(super) fn write(&mut self, bytes: &[u8], host: &mut Host<'_>) -> Result<(), CliError> {
-        match &mut self.part {
-            Some(part) => part.file().write_all(bytes).map_err(part.write_error()),
-            None => host.stdout.write_all(bytes).map_err(CliError::Output),
+        match &mut self.target {
+            Target::File(part) => part.file().write_all(bytes).map_err(part.write_error()),
+            Target::Stream(stream) => stream
+                .write_all(bytes)
+                .map_err(|error| self.destination.write_error(error)),
+            Target::StandardOutput => host.stdout.write_all(bytes).map_err(CliError::Output),
         }
     }
 
-    /// Syncs the file. Returns `None` if the backup went to standard output.
+    /// Syncs the file. Returns `None` if the backup went to a stream.
     pub(super) fn finish(
         self,
         output: Format,
         host: &mut Host<'_>,
     ) -> Result<Option<ReceivedBackup>, CliError> {
-        let Some(part) = self.part else {
+        let Target::File(part) = self.target else {
             host.stdout.flush().map_err(CliError::Output)?;
             return Ok(None);
         };

@@ -7,13 +7,11 @@ mod jwt;
 mod wit;
 mod x509;
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use chancery_admin_client::error::CliError;
-use chancery_base::NewFile;
+use chancery_base::output::{self, Existing};
 pub(crate) use jwt::{Verb as JwtVerb, read_as_token};
 pub(crate) use wit::Verb as WitVerb;
 pub(crate) use x509::Verb as X509Verb;
@@ -52,17 +50,10 @@ impl Readers {
     }
 }
 
-/// Replaces a file atomically. The new content goes to a temporary file first, so a secret is never
-/// in a file that others can read or have open. A path that is not a regular file, such as a
-/// terminal, is written to directly.
+/// Replaces a file, or writes to a stream.
 pub(super) fn write(path: &Path, bytes: &[u8], readers: Readers) -> Result<(), CliError> {
-    let write = || {
-        if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-            return OpenOptions::new().write(true).open(path)?.write_all(bytes);
-        }
-        NewFile::beside(path, readers.mode())?.finish(bytes, path)
-    };
-    write().map_err(|source: io::Error| CliError::Write {
+    let written = output::write(path, bytes, readers.mode(), Existing::Replace);
+    written.map_err(|source| CliError::Write {
         path: path.to_owned(),
         source,
     })

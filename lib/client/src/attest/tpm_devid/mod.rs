@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use chancery_base::secret_file::SecretFile;
-use chancery_identity::pem;
 use chancery_identity::pki::Certificate;
+use chancery_tls::roots_file::read_certificates;
 use zeroize::Zeroizing;
 
 use self::keys::Keys;
@@ -178,12 +178,8 @@ async fn blocking<T: Send + 'static>(
 
 fn certificates(path: &Path) -> Result<Vec<Certificate>, AttestorError> {
     const KEY: &str = "devid_cert_path";
-    let blocks = pem::certificates(&files::read(KEY, path)?);
-    let blocks = blocks.map_err(|error| files::problem(KEY, path, error))?;
-    if blocks.is_empty() {
-        return Err(files::problem(KEY, path, "has no certificate in PEM"));
-    }
-    let parsed = blocks.iter().map(|block| Certificate::parse(&block.der));
+    let found = read_certificates(path).map_err(|error| files::problem(KEY, path, error))?;
+    let parsed = found.iter().map(|der| Certificate::parse(der));
     parsed
         .collect::<Result<_, _>>()
         .map_err(|error| files::problem(KEY, path, error))
