@@ -15,7 +15,7 @@ kinds! {
         runbook: "runbooks/hsm.md#if-signing-stops";
     SERVER_SVID_NOT_STORED: "server_svid_not_stored", Warning,
         meaning: "A server cannot write or read its earlier SVIDs. A host that was offline while the root CA changed needs one of them to verify this server, so it may be unable to connect again.",
-        remedy: "Check the free space and the permissions of the server's data directory. If the named file is damaged, delete it.",
+        remedy: "Check the free space and the permissions of the server's data directory.",
         runbook: "guides/agent/return.md#if-a-host-misses-a-root";
     INTERMEDIATE_RENEWAL_FAILING: "intermediate_renewal_failing", Warning,
         meaning: "A server cannot get a new intermediate CA. It signs X.509-SVIDs until the current one expires.",

@@ -27,7 +27,7 @@ mod model;
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -98,7 +98,7 @@ impl Ledger {
         data_dir: &Path,
         audit: Audit,
     ) -> Result<Self, String> {
-        let (unrecorded, left) = Unrecorded::open(data_dir, audit)?;
+        let (unrecorded, left) = Unrecorded::open(data_dir, audit, || all_signers(&state))?;
         let mut tracker = Tracker::default();
         for note in left {
             let authority = note.authority.unwrap_or_default();
@@ -468,4 +468,21 @@ fn token(svid: &SignedToken) -> TrackedSvid<'_> {
         authority_id: &svid.authority_id,
         expires_at: svid.expires_at,
     }
+}
+
+/// The authorities that may have signed, each with its expiry, which none of its SVIDs outlives.
+fn all_signers(state: &StateHandle) -> BTreeMap<AuthorityName, i64> {
+    let directory = state.local();
+    AuthorityKind::ALL
+        .into_iter()
+        .flat_map(|kind| directory.authorities(kind))
+        .filter(|authority| authority.status() != AuthorityStatus::Prepared)
+        .map(|authority| {
+            let name = AuthorityName {
+                kind: authority.kind,
+                id: authority.id.clone(),
+            };
+            (name, authority.expires_at)
+        })
+        .collect()
 }

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use chancery_audit::Audit;
 use chancery_base::replace_file;
+use chancery_conditions::catalogue::authorities::LEDGER_FAILING;
 use chancery_raft_store::command::{AuthorityName, HolderNote, NoteHolders};
 use prost::Message as _;
 use tokio::sync::Mutex;
@@ -34,18 +35,28 @@ pub(super) struct Unrecorded {
 
 impl Unrecorded {
     /// Reads the file that an earlier start left, and returns a note for each authority in it.
+    /// A damaged file is set aside, and replaced by `worst_case`.
     ///
     /// # Errors
-    /// The file cannot be read or is damaged, and what to do about it.
-    pub(super) fn open(data_dir: &Path, audit: Audit) -> Result<(Self, Vec<HolderNote>), String> {
+    /// The file cannot be read or replaced.
+    pub(super) fn open(
+        data_dir: &Path,
+        audit: Audit,
+        worst_case: impl FnOnce() -> BTreeMap<AuthorityName, i64>,
+    ) -> Result<(Self, Vec<HolderNote>), String> {
         let path = data_dir.join(FILE);
         let notes = match fs::read(&path) {
-            Ok(bytes) => decode(&bytes).map_err(|e| {
-                format!(
-                    "{} is damaged ({e}); remove it, and do not revoke any current authority before the SVIDs \
-                     that it has signed have expired",
+            Ok(bytes) => decode(&bytes).or_else(|why| {
+                let cause = format!(
+                    "{} was damaged ({why}); the current authorities count as having unknown holders until they expire",
                     path.display()
-                )
+                );
+                tracing::warn!("{cause}");
+                LEDGER_FAILING.note("", cause);
+                let assumed = worst_case();
+                let replaced = audit.with_reserve(|| set_aside(&path, &bytes, &assumed));
+                replaced.map_err(|e| format!("cannot replace the damaged {}: {e}", path.display()))?;
+                Ok::<_, String>(notes(&assumed))
             })?,
             Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(e) => return Err(format!("cannot read {}: {e}", path.display())),
@@ -119,13 +130,8 @@ pub fn by_authority(notes: &[HolderNote]) -> BTreeMap<AuthorityName, i64> {
 
 /// Encodes the file like the notes of a command, without paths.
 pub fn encode(by_authority: &BTreeMap<AuthorityName, i64>) -> Vec<u8> {
-    let notes = by_authority.iter().map(|(authority, until)| HolderNote {
-        authority: Some(authority.clone()),
-        path: String::new(),
-        until: *until,
-    });
     let notes = NoteHolders {
-        notes: notes.collect(),
+        notes: notes(by_authority),
         ..NoteHolders::default()
     };
     notes.encode_to_vec()
@@ -142,6 +148,28 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<HolderNote>, String> {
         return Err("it names no authority".into());
     }
     Ok(read.notes)
+}
+
+fn notes(by_authority: &BTreeMap<AuthorityName, i64>) -> Vec<HolderNote> {
+    let notes = by_authority.iter().map(|(authority, until)| HolderNote {
+        authority: Some(authority.clone()),
+        path: String::new(),
+        until: *until,
+    });
+    notes.collect()
+}
+
+/// Copies the damaged file and then replaces it, so that a crash in between loses nothing.
+fn set_aside(
+    path: &Path,
+    damaged: &[u8],
+    assumed: &BTreeMap<AuthorityName, i64>,
+) -> io::Result<()> {
+    replace_file(&path.with_extension("damaged"), damaged)?;
+    match assumed.is_empty() {
+        true => fs::remove_file(path),
+        false => replace_file(path, &encode(assumed)),
+    }
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {
@@ -162,7 +190,11 @@ mod tests {
         };
         let mut file = chancery_config::ConfigFile::new(Default::default());
         let settings = chancery_audit::Settings::read(&mut file, Some(data_dir), store);
-        Unrecorded::open(data_dir, Audit::new(settings))
+        Unrecorded::open(data_dir, Audit::new(settings), worst_case)
+    }
+
+    fn worst_case() -> BTreeMap<AuthorityName, i64> {
+        BTreeMap::from([(authority("current"), 900)])
     }
 
     fn authority(id: &str) -> AuthorityName {
@@ -221,14 +253,18 @@ mod tests {
     }
 
     #[test]
-    fn open_damaged_file_says_what_to_do() {
+    fn open_damaged_file_sets_it_aside_and_assumes_the_worst() {
         let dir = tempfile::tempdir().unwrap();
         for bytes in [&b""[..], b"\x08\x01", b"\xff\xff\xff", b"\x22\x02\x18\x05"] {
             fs::write(dir.path().join(FILE), bytes).unwrap();
-            let error = open(dir.path()).err().unwrap();
-            assert!(
-                error.contains("is damaged") && error.contains("remove it"),
-                "{error}"
+            for _start in 0..2 {
+                let (unrecorded, left) = open(dir.path()).unwrap();
+                assert_eq!(by_authority(&left), worst_case());
+                assert!(unrecorded.flag().load(Ordering::SeqCst));
+            }
+            assert_eq!(
+                fs::read(dir.path().join("unnoted-holders.damaged")).unwrap(),
+                bytes
             );
         }
     }

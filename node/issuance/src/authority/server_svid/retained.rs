@@ -15,7 +15,7 @@ use chancery_conditions::catalogue::authorities::SERVER_SVID_NOT_STORED;
 use chancery_raft_store::Directory;
 use chancery_transport::{RetainedIdentity, TlsState};
 
-use super::stored::{StoredSvid, SvidFolder};
+use super::stored::{ReadError, StoredSvid, SvidFolder};
 use super::{INTERVAL, find};
 use crate::authority::issuer::Issuer;
 
@@ -166,7 +166,13 @@ impl RetainedSvids {
                     };
                     self.by_root.entry(root_id).or_insert(loaded);
                 }
-                Err(why) => result = Err(why),
+                Err(ReadError::Unreadable(why)) => result = Err(why),
+                Err(ReadError::Damaged(why)) => match self.folder.set_aside(&root_id) {
+                    Ok(()) => {
+                        tracing::warn!(root = root_id, why, "set a damaged server SVID aside")
+                    }
+                    Err(why) => result = Err(why),
+                },
             }
         }
         self.is_loaded = result.is_ok();
@@ -268,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn sync_damaged_file_is_reported_and_the_others_are_stored() {
+    fn sync_damaged_file_is_set_aside_and_the_others_are_stored() {
         let dir = tempfile::tempdir().unwrap();
         let damaged = dir.path().join(SERVER_SVIDS_FOLDER).join("c.pem");
         std::fs::create_dir(damaged.parent().unwrap()).unwrap();
@@ -276,9 +282,8 @@ mod tests {
         let mut retained = with_returns(dir.path());
         add(&mut retained, "a", NOW - 1);
         add(&mut retained, "b", NOW);
-        assert!(retained.sync(NOW).unwrap_err().contains("c.pem"));
-        assert!(retained.needs_sync(NOW));
-        std::fs::remove_file(damaged).unwrap();
+        retained.sync(NOW).unwrap();
+        assert!(!damaged.exists() && damaged.with_added_extension("damaged").exists());
         assert_eq!(
             served_after_restart(dir.path()),
             ["b", "a"].map(missed_roots::protocol)

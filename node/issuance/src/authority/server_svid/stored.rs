@@ -61,17 +61,29 @@ impl StoredSvid {
         })
     }
 
-    fn read(path: &Path) -> Result<Self, String> {
-        let file = SecretFile::document(path, FILE_BYTES_MAX)
-            .read()
-            .map_err(|e| e.to_string())?;
-        let chain = pem::certificates(&file).map_err(|e| e.to_string())?;
-        let key = Zeroizing::new(pem::private_key(&file).map_err(|e| e.to_string())?);
+    fn read(path: &Path) -> Result<Self, ReadError> {
+        let file = SecretFile::document(path, FILE_BYTES_MAX).read();
+        let file = file.map_err(|why| {
+            ReadError::Unreadable(format!("cannot read {}: {why}", path.display()))
+        })?;
+        Self::parse(&file).map_err(ReadError::Damaged)
+    }
+
+    fn parse(file: &[u8]) -> Result<Self, String> {
+        let chain = pem::certificates(file).map_err(|e| e.to_string())?;
+        let key = Zeroizing::new(pem::private_key(file).map_err(|e| e.to_string())?);
         Self::new(
             chain.into_iter().map(|one| one.der).collect(),
             key.secret_der(),
         )
     }
+}
+
+/// Why a file has no usable SVID.
+pub(super) enum ReadError {
+    /// A later attempt may succeed.
+    Unreadable(String),
+    Damaged(String),
 }
 
 /// Its methods block. Their errors name the file.
@@ -83,7 +95,7 @@ impl SvidFolder {
     }
 
     /// The contents of each file, by root ID.
-    pub(super) fn read(&self) -> Result<BTreeMap<String, Result<StoredSvid, String>>, String> {
+    pub(super) fn read(&self) -> Result<BTreeMap<String, Result<StoredSvid, ReadError>>, String> {
         let files = match fs::read_dir(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
             listed => {
@@ -92,10 +104,7 @@ impl SvidFolder {
         };
         let read = |file: fs::DirEntry| {
             let root_id = file.file_name().to_str()?.strip_suffix(".pem")?.to_owned();
-            let path = file.path();
-            let svid = StoredSvid::read(&path)
-                .map_err(|why| format!("cannot read {}: {why}", path.display()));
-            Some((root_id, svid))
+            Some((root_id, StoredSvid::read(&file.path())))
         };
         Ok(files.take(FILES_MAX).flatten().filter_map(read).collect())
     }
@@ -115,6 +124,13 @@ impl SvidFolder {
             .create(&self.0)
             .and_then(|()| chancery_base::replace_file(&path, &text))
             .map_err(|error| format!("cannot write {}: {error}", path.display()))
+    }
+
+    /// Renames a damaged file, so that it is not read again.
+    pub(super) fn set_aside(&self, root_id: &str) -> Result<(), String> {
+        let path = self.path(root_id);
+        fs::rename(&path, path.with_added_extension("damaged"))
+            .map_err(|error| format!("cannot rename the damaged {}: {error}", path.display()))
     }
 
     pub(super) fn delete(&self, root_id: &str) -> Result<(), String> {
