@@ -7,21 +7,35 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use chancery_base::environment;
+use chancery_base::machine_id::machine_id;
 use chancery_base::secrets::service_account_token;
 use chancery_client::attest::x509pop::Holder;
 use chancery_client::proxy::Proxy;
-use chancery_client::state::{Kept, Store};
+use chancery_client::state::{Kept, Store, is_of_other_machine};
 use chancery_conditions::catalogue::agent::WORKLOAD_ATTESTOR_FAILING;
 use chancery_kubernetes::ApiServer;
 use chancery_plugin::Kind;
 use rustix::fs::{Access, access};
 
 use crate::attest;
-use crate::config::{Config, ConfigError};
+use crate::config::{BuiltIn, Config, ConfigError};
 use crate::folders;
 use crate::svid_store::VaultStore;
 use crate::workload::attest::Caller;
 use crate::workload::check_path;
+
+/// The node attestors whose names begin the paths of their agents.
+const ATTESTORS: [&str; 9] = [
+    "join_token",
+    "x509pop",
+    "k8s_psat",
+    "aws_iid",
+    "gcp_iit",
+    "azure_imds",
+    "tpm_devid",
+    "sshpop",
+    "http_challenge",
+];
 
 /// When a configuration is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,11 +54,74 @@ pub(crate) enum Occasion {
 pub(crate) fn check(path: &Path, config: &Config, occasion: Occasion) -> Result<(), ConfigError> {
     let mut problems = problems(config, occasion);
     problems.extend(check_callers(config).err());
+    // A starting agent must keep serving; it reports this as a condition.
+    if occasion == Occasion::Validate {
+        problems.extend(unused_attestor(path, config));
+    }
     let path = path.to_owned();
     match problems.is_empty() {
         true => Ok(()),
         false => Err(ConfigError::Problems { path, problems }),
     }
+}
+
+/// Says why the configured node attestor has no effect, and how to apply it. An agent that cannot attest
+/// again keeps its stored identity. `path` is the configuration file.
+pub(crate) fn unused_attestor(path: &Path, config: &Config) -> Option<String> {
+    let configured = attestor_name(config)?;
+    let Ok(Kept::Agent(state)) = stored(config) else {
+        return None;
+    };
+    let id = &state.svid.id;
+    let used = id.split_once("/spire/agent/")?.1.split('/').next()?;
+    let is_kept = !state.reattestable
+        && !state.svid.has_expired(environment::now())
+        && !is_of_other_machine(&config.data_dir, machine_id().as_deref());
+    // A template or a plugin may give an agent any path.
+    (is_kept && used != configured && ATTESTORS.contains(&used)).then(|| {
+        format!(
+            "node_attestor.{configured} has no effect, because this host has attested by {used} and keeps that \
+             identity; remove the attestor, or {} to attest as a new host",
+            how_to_start_anew(path, config)
+        )
+    })
+}
+
+fn attestor_name(config: &Config) -> Option<&str> {
+    let plugin = config
+        .plugins
+        .iter()
+        .find(|plugin| plugin.kind == Kind::NodeAttestor);
+    plugin
+        .map(|plugin| plugin.name.as_str())
+        .or(config.x509pop.as_ref().map(|_| "x509pop"))
+        .or(config.k8s_psat.as_ref().map(|_| "k8s_psat"))
+        .or(config.built_in_attestor.as_ref().map(BuiltIn::name))
+}
+
+/// `set-aside` finds only a configuration that has the name which `join` gives it.
+fn how_to_start_anew(path: &Path, config: &Config) -> String {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let flag = match path.parent().filter(|_| path.ends_with("agent.toml")) {
+        Some(dir) if dir == Path::new("/etc/chancery") => String::new(),
+        Some(dir) => format!(
+            " -dir '{}'",
+            dir.display().to_string().replace('\'', r"'\''")
+        ),
+        None => {
+            let data_dir = config.data_dir.display();
+            return format!(
+                "stop the agent, move {data_dir} away, and start it without a join token"
+            );
+        }
+    };
+    format!("run `chancery-agent set-aside{flag} -yes` and set the host up again")
+}
+
+/// Whether no workload attestor works without `/proc`.
+pub(crate) fn attests_only_by_proc(config: &Config) -> bool {
+    let mut plugins = config.plugins.iter();
+    config.systemd.is_none() && !plugins.any(|plugin| plugin.kind == Kind::WorkloadAttestor)
 }
 
 /// Fails if the agent could identify no caller, and has no other way to deliver SVIDs.
@@ -61,8 +138,8 @@ pub(crate) fn check_callers(config: &Config) -> Result<(), String> {
         || config.stores.k8s_secret.is_some()
         || config.stores.vault_kv.is_some()
         || config.broker.is_some()
-        || config.systemd.is_some()
-        || plugins.any(|plugin| matches!(plugin.kind, Kind::SvidStore | Kind::WorkloadAttestor));
+        || !attests_only_by_proc(config)
+        || plugins.any(|plugin| plugin.kind == Kind::SvidStore);
     if !may_serve_without_proc {
         return Err(cause);
     }

@@ -12,6 +12,9 @@ use crate::snapshot::{Snapshot, Snapshots};
 /// How often the agent checks whether it has other conditions to report to its node.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Why an agent without a snapshot is not ready.
+pub(crate) const STARTING: &str = "the agent has not attested and received its entries yet";
+
 /// Keeps the conditions that follow from the snapshot up to date, for [`names`]. Never returns.
 pub(crate) async fn keep_current(snapshots: Snapshots) {
     loop {
@@ -37,7 +40,7 @@ pub(crate) fn names() -> Vec<String> {
 pub(crate) fn current(snapshot: Option<&Snapshot>) -> Vec<Condition> {
     let missing = match snapshot {
         Some(snapshot) => missing_svids(snapshot),
-        None => Some("the agent has not attested and received its entries yet".to_owned()),
+        None => Some(STARTING.to_owned()),
     };
     SVIDS_MISSING.set("", missing);
     chancery_conditions::current()

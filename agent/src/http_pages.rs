@@ -48,6 +48,15 @@ impl Page {
         )
     }
 
+    fn into_response(self) -> Response<Full<Bytes>> {
+        let Self(status, content_type, body) = self;
+        let mut response = Response::new(Full::new(Bytes::from(body)));
+        *response.status_mut() = status;
+        let content_type = HeaderValue::from_static(content_type);
+        response.headers_mut().insert(CONTENT_TYPE, content_type);
+        response
+    }
+
     fn refusal(status: StatusCode) -> Self {
         Self(status, "text/plain", format!("{status}\n"))
     }
@@ -66,10 +75,10 @@ pub(crate) fn parse_path(path: &str) -> Result<String, &'static str> {
 
 /// Serves the page that `page` returns for a path, until the future is dropped. With `tls`,
 /// `/metrics` needs TLS.
-pub(crate) async fn serve(
+pub(crate) async fn serve<F: Future<Output = Page> + Send + 'static>(
     listener: TcpListener,
     tls: Option<MetricsTls>,
-    page: impl Fn(&str) -> Option<Page> + Send + Sync + 'static,
+    page: impl Fn(&str) -> Option<F> + Send + Sync + 'static,
 ) {
     let page = Arc::new(page);
     let mut connections = JoinSet::new();
@@ -81,19 +90,23 @@ pub(crate) async fn serve(
         }
         let page = Arc::clone(&page);
         let answer = move |request: &Request<Incoming>, may_scrape: bool| {
-            let Page(status, content_type, body) = match *request.method() {
-                _ if !may_scrape && request.uri().path() == "/metrics" => {
-                    Page(StatusCode::BAD_REQUEST, "text/plain", NEEDS_TLS.into())
+            let page = match *request.method() {
+                _ if !may_scrape && request.uri().path() == "/metrics" => Err(Page(
+                    StatusCode::BAD_REQUEST,
+                    "text/plain",
+                    NEEDS_TLS.into(),
+                )),
+                Method::GET | Method::HEAD => {
+                    page(request.uri().path()).ok_or_else(|| Page::refusal(StatusCode::NOT_FOUND))
                 }
-                Method::GET | Method::HEAD => page(request.uri().path())
-                    .unwrap_or_else(|| Page::refusal(StatusCode::NOT_FOUND)),
-                _ => Page::refusal(StatusCode::METHOD_NOT_ALLOWED),
+                _ => Err(Page::refusal(StatusCode::METHOD_NOT_ALLOWED)),
             };
-            let mut response = Response::new(Full::new(Bytes::from(body)));
-            *response.status_mut() = status;
-            let content_type = HeaderValue::from_static(content_type);
-            response.headers_mut().insert(CONTENT_TYPE, content_type);
-            response
+            async {
+                match page {
+                    Ok(page) => page.await.into_response(),
+                    Err(refusal) => refusal.into_response(),
+                }
+            }
         };
         let accepted = metrics_port::accept(tls.clone(), stream);
         let connection = async move {

@@ -133,7 +133,7 @@ async fn serve_connection(stream: TcpStream, pages: Arc<Pages>, limits: Limits) 
         return;
     };
     let connection = serve_once(stream, limits.head, |request| {
-        pages.answer(request, may_scrape)
+        std::future::ready(pages.answer(request, may_scrape))
     });
     match tokio::time::timeout(limits.connection, connection).await {
         Ok(Ok(())) => {}

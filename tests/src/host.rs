@@ -9,7 +9,7 @@ use chancery_api::spire::api::types;
 use tonic::transport::Channel;
 
 use crate::cluster::{Cluster, LIMIT, bin_dir, eventually, text};
-use crate::tls::connect_admin;
+use crate::workload::connect_serving;
 
 /// Settings of a host's agent.
 pub struct Setup<'a> {
@@ -42,6 +42,8 @@ impl Setup<'_> {
 /// A host with its agent.
 pub struct Host {
     dir: tempfile::TempDir,
+    /// In memory, like `/run`.
+    runtime_dir: tempfile::TempDir,
     agent: Option<Child>,
     hosts: Option<PathBuf>,
     /// Path of the agent's SPIFFE ID after join-token attestation: the parent of its entries.
@@ -105,6 +107,7 @@ impl Host {
         let token = setup.token.unwrap_or_default();
         let mut host = Self {
             dir,
+            runtime_dir: tempfile::tempdir_in("/dev/shm")?,
             agent: None,
             hosts: setup.hosts,
             parent: format!("/spire/agent/join_token/{token}"),
@@ -167,7 +170,7 @@ impl Host {
     /// # Errors
     /// Timeout after a minute; the error contains the log.
     pub async fn serves(&self) -> anyhow::Result<Channel> {
-        let connect = || async { Ok(connect_admin(&self.socket()).await.ok()) };
+        let connect = || async { Ok(connect_serving(&self.socket()).await.ok()) };
         let served = eventually("the Workload API", LIMIT, connect).await;
         served.with_context(|| self.log())
     }
@@ -181,6 +184,16 @@ impl Host {
             agent.kill()?;
             agent.wait()?;
         }
+        Ok(())
+    }
+
+    /// Kills the agent and drops what the host has in memory, as a loss of power does.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn power_off(&mut self) -> anyhow::Result<()> {
+        self.kill()?;
+        self.runtime_dir = tempfile::tempdir_in("/dev/shm")?;
         Ok(())
     }
 
@@ -234,6 +247,7 @@ impl Host {
         if self.dir().join("clock").exists() {
             command.env("CHANCERY_FAULT_CLOCK_DIR", self.dir().join("clock"));
         }
+        command.env("RUNTIME_DIRECTORY", self.runtime_dir.path());
         command.args(["run", "-config"]).arg(self.config());
         let agent = command
             .args(flags)

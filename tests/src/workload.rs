@@ -30,6 +30,27 @@ pub fn ids(answer: &X509svidResponse) -> Vec<&str> {
     ids.collect()
 }
 
+/// Connects to an agent, and waits until it serves. It listens before that, and holds calls back.
+///
+/// # Errors
+/// No agent listens, or it ends or does not serve within a minute.
+pub async fn connect_serving(socket: &Path) -> anyhow::Result<Channel> {
+    let channel = crate::tls::connect_admin(socket).await?;
+    let mut client = tonic::client::Grpc::new(channel.clone());
+    client.ready().await?;
+    // An unknown method has no effect, and counts in the metrics of no real one.
+    let path = tonic::codegen::http::uri::PathAndQuery::from_static("/chancery.tests.None/None");
+    let call = client.unary(
+        Request::new(()),
+        path,
+        tonic_prost::ProstCodec::<(), ()>::default(),
+    );
+    match tokio::time::timeout(crate::cluster::LIMIT, call).await? {
+        Err(status) if status.code() != tonic::Code::Unimplemented => Err(status.into()),
+        _ => Ok(channel),
+    }
+}
+
 /// The process that listens on a socket.
 ///
 /// # Errors

@@ -6,7 +6,6 @@ use chancery_api::chancery::cluster::v1::Condition;
 use chancery_api::chancery::workload::v1::ListConditionsRequest;
 use chancery_api::chancery::workload::v1::conditions_client::ConditionsClient;
 use chancery_api::grpc::health::v1::HealthCheckRequest;
-use chancery_api::grpc::health::v1::health_check_response::ServingStatus;
 use chancery_api::grpc::health::v1::health_client::HealthClient;
 use chancery_base::release::Release;
 use chancery_base::{environment, printable};
@@ -19,7 +18,7 @@ use tonic::Code;
 use super::api::{Output, json_line};
 use super::print;
 use crate::cli::socket;
-use crate::workload::HEALTH_PROBLEM;
+use crate::workload::ensure_serving;
 
 /// A running agent answers at once.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -135,18 +134,7 @@ async fn check(socket: &Socket) -> anyhow::Result<()> {
                     Release::CURRENT
                 );
             }
-            let problem = answer.metadata().get(HEALTH_PROBLEM);
-            let problem = problem.and_then(|problem| problem.to_str().ok());
-            match (answer.get_ref().status(), problem) {
-                (ServingStatus::Serving, _) => {}
-                (status, None) => bail!("agent returned status {:?}", status.as_str_name()),
-                (status, Some(problem)) => {
-                    bail!(
-                        "agent returned status {:?}: {problem}",
-                        status.as_str_name()
-                    )
-                }
-            }
+            ensure_serving(&answer)?;
         }
         // Not every agent has a health service.
         Err(status) if status.code() == Code::Unimplemented => {}

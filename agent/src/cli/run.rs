@@ -1,12 +1,14 @@
 //! `run`: the agent itself.
 
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use chancery_base::environment::Stopwatch;
 use chancery_base::process::keep_memory_off_disk;
 use chancery_base::service_manager::ServiceManager;
+use chancery_client::state::Store;
+use chancery_conditions::catalogue::agent::SETTING_NOT_APPLIED;
 use chancery_conditions::log_upkeep;
 use clap::Args;
 use futures::future::OptionFuture;
@@ -18,16 +20,14 @@ use super::service;
 use crate::attest::read_token;
 use crate::checks::{self, Occasion};
 use crate::config::Config;
+use crate::lock::{self, Lock};
 use crate::log::{self, LogLevels};
-use crate::manager::Manager;
+use crate::manager::{AgentStatus, Manager};
 use crate::plugins::AgentPlugins;
 use crate::running::Running;
 use crate::telemetry::Endpoints;
-use crate::workload::{self, Workloads, broker};
-use crate::{admin, conditions, diagnostics, svid_store};
-
-/// How long the agent waits for the list of revocations before it serves workloads with the stored one.
-const REVOCATIONS_WAIT: Duration = Duration::from_secs(3);
+use crate::workload::{self, SocketServer, SocketStore, Visibility, Workloads, broker};
+use crate::{admin, conditions, diagnostics, folders, svid_store};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
@@ -44,6 +44,13 @@ impl Run {
     /// # Errors
     /// The agent cannot start, or must end.
     pub(super) async fn run(self) -> anyhow::Result<()> {
+        let sockets = SocketStore::of_process();
+        self.run_with_log()
+            .await
+            .inspect_err(|_| sockets.remove_all())
+    }
+
+    async fn run_with_log(self) -> anyhow::Result<()> {
         let text = self.flags.read()?;
         let loaded = self.flags.load(&text)?;
         let settings = match self.flags.is_agent_conf(&text) {
@@ -106,11 +113,12 @@ impl Run {
         };
         let has_token = token.is_some();
         checks::check(&flags.config, &config, Occasion::Start { has_token })?;
-        serve(config, token, levels, sources).await
+        serve(&flags.config, config, token, levels, sources).await
     }
 }
 
 async fn serve(
+    config_file: &Path,
     config: Config,
     token: Option<Zeroizing<String>>,
     levels: LogLevels,
@@ -119,11 +127,31 @@ async fn serve(
     let started = Stopwatch::start();
     let service = ServiceManager::of_process();
     let ready_timer = tokio::spawn(service::ready_after_timeout(service.clone()));
-    // Before a join token is used, since a port may be taken.
-    let endpoints = Endpoints::start(config.telemetry.clone(), &config.trust_domain).await?;
+    let data_dir = &config.data_dir;
+    let _lock = lock_data_dir(&config)
+        .await
+        .with_context(|| data_dir.display().to_string())?;
+    // All of this happens before a join token is used, since a port or a socket may be taken.
+    let socket = &config.socket_path;
+    let endpoints = Endpoints::start(
+        config.telemetry.clone(),
+        &config.trust_domain,
+        socket.clone(),
+    )
+    .await?;
+    let listener = workload::listen(socket, config.socket_folders);
+    let listener = listener.with_context(|| socket.display().to_string())?;
+    let visibility = Visibility::new(checks::attests_only_by_proc(&config));
+    let server = SocketServer::for_workloads(listener, &config.limits, visibility);
+    let admin_listener = config.admin_socket_path.as_deref().map(|path| {
+        let listener = workload::listen_for_group(path, config.socket_folders);
+        listener.with_context(|| format!("admin_socket_path: {}", path.display()))
+    });
+    let admin_listener = admin_listener.transpose()?;
     let bind = |settings| broker::Endpoint::bind(settings, config.socket_folders);
     let broker = OptionFuture::from(config.broker.clone().map(bind));
     let broker = broker.await.transpose()?;
+    SocketStore::of_process().remove_unused();
     // After the metrics recorder exists.
     let plugins = AgentPlugins::start(&config);
     service.status("Attesting to the cluster");
@@ -154,33 +182,35 @@ async fn serve(
         snapshots: snapshots.clone(),
         workloads: Arc::clone(&workloads),
     };
-    let admin_socket = config.admin_socket_path.as_deref().map(|path| {
-        let listener = workload::listen_for_group(path, config.socket_folders);
-        let listener =
-            listener.with_context(|| format!("admin_socket_path: {}", path.display()))?;
-        let routes = admin::routes(running.clone(), started, levels);
-        anyhow::Ok(Arc::clone(&workloads).serve_admin(listener, routes))
-    });
+    let admin_routes = admin::routes(running.clone(), started, levels);
     // It also serves while no server answers.
-    let _admin_socket: JoinSet<()> = admin_socket.transpose()?.into_iter().collect();
+    let admin_server =
+        admin_listener.map(|listener| SocketServer::for_admins(listener, admin_routes.clone()));
+    let unused_attestor = checks::unused_attestor(config_file, &config);
+    let _report = JoinSet::from_iter(
+        unused_attestor.map(|cause| report_until_attested(cause, manager.status())),
+    );
     let serving = async {
-        // The socket appears when there is something to serve.
+        // Until then, calls wait.
         if snapshots.clone().wait_for(Option::is_some).await.is_err() {
-            return Ok(());
+            return;
         }
-        let _ = tokio::time::timeout(REVOCATIONS_WAIT, revocations.first_attempt()).await;
-        let socket = config.socket_path.display();
-        let listener = workload::listen(&config.socket_path, config.socket_folders);
-        let listener = listener.with_context(|| format!("socket {socket}"))?;
-        tracing::info!(%socket, "serving the Workload API");
-        ready_timer.abort();
+        let first_revocations = revocations.await_first_list();
+        let (state, metrics) = (running.clone(), endpoints.metrics());
         endpoints.set_running(running.clone());
+        let streams =
+            Arc::clone(&workloads).serve(&server, move || sources.read(&state, &metrics()));
+        if let Some(server) = &admin_server {
+            Arc::clone(&workloads).serve_delegates(server, admin_routes);
+        }
+        tracing::info!(socket = %socket.display(), "serving the Workload API");
+        ready_timer.abort();
         let broker =
             broker.map(|broker| broker.serve(Arc::clone(&workloads), running.agent.clone()));
-        let (state, metrics) = (running.clone(), endpoints.metrics());
         let _conditions = JoinSet::from_iter([conditions::keep_current(snapshots.clone())]);
         tokio::join!(
-            Arc::clone(&workloads).serve(listener, move || sources.read(&state, &metrics())),
+            streams,
+            first_revocations,
             OptionFuture::from(broker),
             svid_store::run(
                 config.stores.clone(),
@@ -191,20 +221,46 @@ async fn serve(
             ),
             service::keep_status_line(service.clone(), snapshots.clone()),
         );
-        anyhow::Ok(())
     };
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    // The manager keeps running meanwhile, for the calls that have begun.
+    let stopped = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+        let admin_server = OptionFuture::from(admin_server.as_ref().map(SocketServer::stop));
+        tokio::join!(server.stop(), admin_server);
+    };
     let servers = manager.servers();
     let ended = tokio::select! {
         error = manager.run() => Err(error.into()),
-        served = serving => served,
-        _ = terminate.recv() => Ok(()),
-        _ = tokio::signal::ctrl_c() => Ok(()),
+        () = serving => Ok(()),
+        () = stopped => Ok(()),
     };
+    drop((server, admin_server));
     service.stopping("Stopping");
     if ended.is_ok() {
         crate::stop_notice::send(&servers).await;
     }
     plugins.all.stop().await;
     ended
+}
+
+async fn lock_data_dir(config: &Config) -> anyhow::Result<Lock> {
+    folders::make_private(&config.data_dir)?;
+    // Before the lock, because this may reset the modes of the files.
+    Store::open(&config.data_dir, config.keys)?;
+    Ok(lock::lock(&config.data_dir).await?)
+}
+
+/// Reports a setting without effect, until the agent has attested as another host.
+async fn report_until_attested(cause: String, agent: AgentStatus) {
+    tracing::warn!("configuration: {cause}");
+    let condition = SETTING_NOT_APPLIED.scoped("node_attestor");
+    condition.raise(cause);
+    let id = agent.svid().id;
+    while agent.svid().id == id {
+        tokio::time::sleep(conditions::CHECK_INTERVAL).await;
+    }
 }

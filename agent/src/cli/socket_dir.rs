@@ -27,6 +27,9 @@ pub(super) struct PrepareSocketDir {
     /// User ID of the agent, who will own the folder. Default: this user
     #[arg(long, value_name = "UID")]
     owner: Option<u32>,
+    /// A further folder to give to -owner, for the agent's state. It must be empty or belong to -owner already
+    #[arg(long = "stateDir", value_name = "FOLDER", requires = "owner")]
+    state_dir: Option<PathBuf>,
 }
 
 impl PrepareSocketDir {
@@ -53,7 +56,11 @@ impl PrepareSocketDir {
         for link in &links {
             symlink(name, link).with_context(|| format!("cannot create {}", link.display()))?;
         }
-        self.owner.map_or(Ok(()), |owner| set_owner(dir, owner))
+        let Some(owner) = self.owner else {
+            return Ok(());
+        };
+        let mut folders = self.state_dir.as_deref().into_iter().chain([dir]);
+        folders.try_for_each(|folder| set_owner(folder, owner))
     }
 
     /// Returns the socket's folder and name, and checks that the aliases stay in that folder.
@@ -126,6 +133,7 @@ mod tests {
             socket_path: dir.join("api.sock"),
             aliases: aliases.iter().map(|&alias| alias.to_owned()).collect(),
             owner: None,
+            state_dir: None,
         }
     }
 
@@ -164,6 +172,23 @@ mod tests {
         let error = command(dir.path(), &NAMES).run().await.unwrap_err();
         assert!(error.to_string().contains("neither a socket"), "{error}");
         assert_eq!(std::fs::read_to_string(file).unwrap(), "kept");
+    }
+
+    #[tokio::test]
+    async fn run_with_state_dir_gives_it_to_the_owner_and_keeps_its_files() {
+        assert!(Uid::effective().is_root(), "needs root");
+        let sockets = tempfile::tempdir().unwrap();
+        let state = tempfile::tempdir().unwrap();
+        let prepare = || PrepareSocketDir {
+            owner: Some(4242),
+            state_dir: Some(state.path().to_owned()),
+            ..command(sockets.path(), &[])
+        };
+        prepare().run().await.unwrap();
+        std::fs::create_dir(state.path().join("data")).unwrap();
+        prepare().run().await.unwrap();
+        assert_eq!(state.path().metadata().unwrap().uid(), 4242);
+        assert!(state.path().join("data").exists());
     }
 
     #[tokio::test]

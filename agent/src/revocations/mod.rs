@@ -11,6 +11,7 @@ mod follow;
 mod list;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use chancery_api::chancery::swarm::v1::WatchRevocationsResponse;
 use chancery_base::environment::{self, Clock as _, SystemClock};
@@ -23,6 +24,8 @@ use list::{Record, RevocationList};
 
 /// Revocations in one message to a workload. Few, since a slow reader leaves it in memory.
 const PAGE_MAX: usize = 250;
+/// How long after its start the agent waits for the list before it answers without one.
+const FIRST_LIST_WAIT: Duration = Duration::from_secs(3);
 
 /// The revocations that the agent knows. Cheap to clone.
 #[derive(Clone, Default)]
@@ -41,12 +44,28 @@ struct State {
     is_awaited: bool,
     /// A workload has asked for the list.
     has_readers: bool,
-    /// A stream has failed since the agent started.
+    /// A stream has failed since the agent started, or the first one is late.
     has_failed: bool,
+    /// The stored list was damaged, and no server has replaced it yet.
+    is_damaged: bool,
     /// From the last message of a node.
     issuer_prefix: String,
     /// Notified when the file must be written.
     unsaved: watch::Sender<()>,
+}
+
+impl State {
+    /// Whether the first stream has sent the complete list or has failed, or none is needed.
+    fn has_first_result(&self) -> bool {
+        self.confirmations > 0 || self.has_failed || self.has_swarms == Some(false)
+    }
+
+    /// Replaces a damaged file, now that the list is known to be complete.
+    fn repair(&mut self) {
+        if std::mem::take(&mut self.is_damaged) {
+            self.unsaved.send_replace(());
+        }
+    }
 }
 
 impl Revocations {
@@ -63,26 +82,35 @@ impl Revocations {
     }
 
     pub(crate) fn set_has_swarms(&self, has_swarms: bool) {
-        self.0
-            .send_modify(|state| state.has_swarms = Some(has_swarms));
+        self.0.send_modify(|state| {
+            state.has_swarms = Some(has_swarms);
+            if !has_swarms {
+                state.repair();
+            }
+        });
     }
 
-    /// Waits until the first stream has sent the complete list or has failed, if one is needed. Call it when a server has
-    /// sent the entries, and with them whether it has swarms.
-    pub(crate) async fn first_attempt(&self) {
+    /// Makes [`Self::is_in_doubt`] wait for the first list, until the future has ended. Call it when the agent
+    /// has its entries, and with them knows whether the cluster has swarms.
+    pub(crate) fn await_first_list(&self) -> impl Future<Output = ()> {
         self.0.send_modify(|state| state.is_awaited = true);
-        let has_result = |state: &State| {
-            state.confirmations > 0 || state.has_failed || state.has_swarms == Some(false)
-        };
-        let _ = self.0.subscribe().wait_for(has_result).await;
+        async {
+            tokio::time::sleep(FIRST_LIST_WAIT).await;
+            self.0.send_modify(|state| state.has_failed = true);
+        }
     }
 
     /// Whether this may be the ID of an AI agent whose revocation has not arrived, because no list has.
-    pub(crate) fn is_in_doubt(&self, id: &str) -> bool {
+    /// Right after the agent's start, it waits for the list.
+    pub(crate) async fn is_in_doubt(&self, id: &str) -> bool {
+        if !id.rsplit('/').next().is_some_and(is_segment) {
+            return false;
+        }
+        let is_decided = |state: &State| !state.is_awaited || state.has_first_result();
+        // `self` is a sender, so this cannot fail.
+        let _ = self.0.subscribe().wait_for(is_decided).await;
         let state = self.0.borrow();
-        state.has_swarms == Some(true)
-            && state.confirmations == 0
-            && id.rsplit('/').next().is_some_and(is_segment)
+        state.confirmations == 0 && (state.has_swarms == Some(true) || state.is_damaged)
     }
 
     /// Whether a SPIFFE ID, or one that it is within, is revoked.
@@ -126,9 +154,11 @@ impl Revocations {
             state
                 .list
                 .forget_ended(environment::now(), SystemClock.boottime());
-            // The first complete list also replaces a damaged file.
-            if state.list.version() != before || message.current && state.confirmations == 0 {
+            if state.list.version() != before {
                 state.unsaved.send_replace(());
+            }
+            if message.current {
+                state.repair();
             }
             state.issuer_prefix = message.issuer_prefix;
             state.confirmations += u64::from(message.current);
@@ -232,14 +262,34 @@ pub(crate) mod tests {
         assert_eq!(drain(&mut reader), []);
         revocations.apply(message(&["a"], false));
         assert_eq!(drain(&mut reader), [(1, false)]);
-        assert!(revocations.first_attempt().now_or_never().is_none());
         revocations.apply(message(&[], true));
         assert_eq!(drain(&mut reader), [(0, true)]);
-        assert!(revocations.first_attempt().now_or_never().is_some());
         assert!(revocations.stop_watching() && !revocations.is_watching());
         assert_eq!(drain(&mut reader), []);
         assert_eq!(drain(&mut revocations.reader()), [(1, true)]);
         assert!(revocations.reader().read().is_some_and(|first| first.stale));
+    }
+
+    /// The ID of an AI agent.
+    pub(super) fn minted_id() -> String {
+        format!("spiffe://example.org/swarm/{}", "a".repeat(26))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn is_in_doubt_at_the_start_waits_for_the_list_for_a_limited_time() {
+        let revocations = Revocations::default();
+        revocations.set_has_swarms(true);
+        let waiting = revocations.await_first_list();
+        let id = minted_id();
+        assert_eq!(revocations.is_in_doubt(&id).now_or_never(), None);
+        let service = revocations.is_in_doubt("spiffe://example.org/web");
+        assert_eq!(service.now_or_never(), Some(false));
+        assert_eq!(
+            tokio::join!(revocations.is_in_doubt(&id), waiting),
+            (true, ())
+        );
+        revocations.apply(message(&[], true));
+        assert!(!revocations.is_in_doubt(&id).await);
     }
 
     #[test]

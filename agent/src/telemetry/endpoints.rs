@@ -3,14 +3,20 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
+use chancery_api::grpc::health::v1::HealthCheckRequest;
+use chancery_api::grpc::health::v1::health_client::HealthClient;
 use chancery_base::environment::{self, Stopwatch};
+use chancery_client::workload::{ClientError, Socket, connect};
 use chancery_identity::id::TrustDomain;
 use chancery_tls::metrics_settings::MetricsTlsSettings;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use metrics::{describe_counter, describe_gauge, describe_histogram, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use tokio::net::TcpListener;
@@ -18,8 +24,10 @@ use tokio::task::JoinSet;
 
 use super::names::{self, Kind};
 use super::{IS_ENABLED, spire};
+use crate::conditions::STARTING;
 use crate::http_pages::{self, Page};
 use crate::running::Running;
+use crate::workload::ensure_serving;
 
 /// Upper bounds of histogram buckets in seconds.
 const BUCKETS_SECONDS: [f64; 10] = [0.0005, 0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 30.0];
@@ -27,6 +35,8 @@ const BUCKETS_SECONDS: [f64; 10] = [0.0005, 0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 
 const QUANTILES: [f64; 3] = [0.5, 0.9, 0.99];
 /// Interval in which histograms are summed up, so that they stay small without scrapes.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// Longest wait of the readiness check for the Workload API.
+const PROBE_LIMIT: Duration = Duration::from_secs(3);
 
 /// `[metrics]` and `[health]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +59,8 @@ pub(super) struct Pages {
     settings: TelemetrySettings,
     metrics: Option<PrometheusHandle>,
     started: Stopwatch,
+    /// Of the Workload API.
+    socket: Socket,
     /// Set when the agent serves workloads.
     pub(super) running: OnceLock<Running>,
 }
@@ -59,6 +71,7 @@ impl Endpoints {
     pub(crate) async fn start(
         settings: TelemetrySettings,
         trust_domain: &TrustDomain,
+        socket_path: PathBuf,
     ) -> anyhow::Result<Self> {
         let mut tasks = JoinSet::new();
         let metrics = settings
@@ -78,6 +91,7 @@ impl Endpoints {
             settings,
             metrics,
             started: Stopwatch::start(),
+            socket: Socket::Unix(socket_path),
             running: OnceLock::new(),
         });
         for address in BTreeSet::from_iter(addresses.into_iter().flatten()) {
@@ -149,28 +163,45 @@ fn install(settings: &TelemetrySettings, domain: &TrustDomain) -> anyhow::Result
 }
 
 impl Pages {
-    fn get(&self, address: SocketAddr, path: &str) -> Option<Page> {
+    fn get(self: &Arc<Self>, address: SocketAddr, path: &str) -> Option<BoxFuture<'static, Page>> {
         let settings = &self.settings;
         let has_health = settings.health_address == Some(address);
-        if path == "/metrics" && settings.metrics_address == Some(address) {
-            self.metrics
-                .as_ref()
-                .map(|metrics| Page::metrics(self.metrics(metrics)))
+        let page = if path == "/metrics" && settings.metrics_address == Some(address) {
+            Page::metrics(self.metrics(self.metrics.as_ref()?))
         } else if has_health && path == settings.ready_path {
-            Some(Page::health("agent", self.problem()))
+            return Some(Arc::clone(self).readiness().boxed());
         } else {
-            // A restart repairs nothing while the process responds, and loses all cached SVIDs.
-            (has_health && path == settings.live_path).then(|| Page::health("agent", None))
-        }
+            // A restart repairs nothing while the process responds.
+            (has_health && path == settings.live_path).then(|| Page::health("agent", None))?
+        };
+        Some(std::future::ready(page).boxed())
     }
 
-    fn problem(&self) -> Option<&'static str> {
+    async fn readiness(self: Arc<Self>) -> Page {
+        let problem = self
+            .check_ready()
+            .await
+            .err()
+            .map(|error| error.to_string());
+        Page::health("agent", problem.as_deref())
+    }
+
+    /// Calls the agent through its socket, as a workload does. The call is not attested, because each probe
+    /// would then cost a request to the kubelet or the API server.
+    async fn check_ready(&self) -> anyhow::Result<()> {
         match self.running.get().and_then(Running::snapshot) {
-            None => Some("the agent has not attested and received its entries yet"),
-            Some(snapshot) if snapshot.is_serving(environment::now()) => None,
-            Some(snapshot) if snapshot.is_host_locked => Some("this host is locked"),
-            Some(_) => Some("no identity has a valid SVID, and no server signs one"),
+            None => bail!(STARTING),
+            Some(snapshot) if snapshot.is_serving(environment::now()) => {}
+            Some(snapshot) if snapshot.is_host_locked => bail!("this host is locked"),
+            Some(_) => bail!("no identity has a valid SVID, and no server signs one"),
         }
+        let call = async {
+            let mut client = HealthClient::new(connect(&self.socket).await?);
+            let response = client.check(HealthCheckRequest::default()).await;
+            ensure_serving(&response.map_err(ClientError::from)?)
+        };
+        let answer = tokio::time::timeout(PROBE_LIMIT, call).await;
+        answer.with_context(|| format!("no answer at {} within {PROBE_LIMIT:?}", self.socket))?
     }
 
     fn metrics(&self, metrics: &PrometheusHandle) -> String {

@@ -13,7 +13,8 @@ use crate::snapshot::Snapshots;
 
 pub(super) struct ConditionsService {
     pub(super) snapshots: Snapshots,
-    pub(super) diagnostics: Box<dyn Fn() -> Diagnostics + Send + Sync>,
+    /// `None` while the agent starts.
+    pub(super) diagnostics: Option<Box<dyn Fn() -> Diagnostics + Send + Sync>>,
 }
 
 #[grpc_service]
@@ -22,9 +23,10 @@ impl Conditions for ConditionsService {
         &self,
         request: Request<api::GetDiagnosticsRequest>,
     ) -> Result<Response<Diagnostics>, Status> {
-        match is_operator(&request) {
-            true => Ok(Response::new((self.diagnostics)())),
-            false => Err(Status::permission_denied(
+        match (is_operator(&request), &self.diagnostics) {
+            (true, Some(diagnostics)) => Ok(Response::new(diagnostics())),
+            (true, None) => Err(Status::unavailable(crate::conditions::STARTING)),
+            (false, _) => Err(Status::permission_denied(
                 "only root and the agent's own user may ask, in the agent's PID namespace; run the command with sudo",
             )),
         }

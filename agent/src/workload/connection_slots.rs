@@ -89,6 +89,7 @@ impl ConnectionSlots {
         Some(ConnectionSlot {
             slots: self.clone(),
             id,
+            uid,
             eviction,
         })
     }
@@ -104,10 +105,22 @@ impl ConnectionSlots {
 pub(super) struct ConnectionSlot {
     slots: ConnectionSlots,
     id: u64,
+    uid: u32,
     eviction: Arc<Notify>,
 }
 
 impl ConnectionSlot {
+    /// The user of the connection.
+    pub(super) fn uid(&self) -> u32 {
+        self.uid
+    }
+
+    /// Whether any connection of the same listener has a stream, which only an attested caller gets.
+    pub(super) fn is_any_streaming(&self) -> bool {
+        let state = self.slots.state();
+        state.connections.values().any(|other| other.streams > 0)
+    }
+
     /// Waits until another connection takes the slot.
     pub(super) async fn evicted(&self) {
         self.eviction.notified().await;

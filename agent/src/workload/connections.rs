@@ -1,6 +1,6 @@
-//! Accepts connections to a socket and closes them when they end, are evicted, or their process is
-//! gone.
+//! Serves the HTTP/2 connections of a listener, and closes them when they end or are evicted.
 
+use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,13 +16,16 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
 use super::attest::Caller;
+use super::call_slots::CallLimits;
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::http2_authority::AnyAuthority;
 use super::limits::Limits;
@@ -44,15 +47,40 @@ pub(super) struct Connection {
     pub(super) slot: Arc<ConnectionSlot>,
 }
 
-/// Accepts and serves connections of processes until the future is dropped.
-pub(super) async fn serve(listener: UnixListener, routes: Routes, limits: &Limits) {
-    let server = Http2Server::new(routes, limits);
-    loop {
-        let (stream, _) = accept(|| listener.accept()).await;
-        let uid = stream.peer_cred().map(|peer| peer.uid());
-        if let Some(slot) = server.acquire(uid) {
-            tokio::spawn(serve_process(server.clone(), stream, slot));
+/// The gRPC services of a listener. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Services {
+    starting: Routes,
+    waits: fn(&str) -> bool,
+    ready: watch::Receiver<Option<Routes>>,
+}
+
+impl Services {
+    /// Services that are ready.
+    pub(super) fn new(routes: Routes) -> Self {
+        Self::until_ready(routes, |_| false, watch::channel(None).1)
+    }
+
+    /// Until `ready` has routes, calls of the methods for which `waits` returns true wait, and `starting`
+    /// serves the others.
+    pub(super) fn until_ready(
+        starting: Routes,
+        waits: fn(&str) -> bool,
+        ready: watch::Receiver<Option<Routes>>,
+    ) -> Self {
+        Self {
+            starting: starting.prepare(),
+            waits,
+            ready,
         }
+    }
+
+    async fn routes_for(mut self, method: &str) -> Result<Routes, Status> {
+        if (self.waits)(method) && self.ready.wait_for(Option::is_some).await.is_err() {
+            return Err(Status::unavailable("the agent is stopping"));
+        }
+        let ready = self.ready.borrow().clone();
+        Ok(ready.unwrap_or(self.starting))
     }
 }
 
@@ -70,50 +98,39 @@ pub(crate) async fn accept<T, F: Future<Output = io::Result<T>>>(accept: impl Fn
     }
 }
 
-async fn serve_process(server: Http2Server, stream: UnixStream, slot: Arc<ConnectionSlot>) {
-    let caller = match Caller::of(&stream) {
-        Ok(caller) => Some(Arc::new(caller)),
-        // Its calls fail with this error's status.
-        Err(error) => {
-            tracing::warn!(%error, "cannot identify the process of a connection");
-            None
-        }
-    };
-    let connection = Connection {
-        caller: caller.clone(),
-        slot: Arc::clone(&slot),
-    };
-    // Another process may have the connection now. It has to connect again and be attested.
-    let invalidated = async {
-        match &caller {
-            Some(caller) => caller.invalidated().await,
-            None => std::future::pending().await,
-        }
-    };
-    server.serve(stream, &slot, connection, invalidated).await;
-}
-
 /// Serves the connections of one listener. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Http2Server {
     slots: ConnectionSlots,
     http2: Arc<http2::Builder<TokioExecutor>>,
     limiter: RequestLimiter,
-    routes: Routes,
+    calls: CallLimits,
+    /// Calls whose response has not begun.
+    unanswered: TaskTracker,
+    services: Services,
 }
 
 impl Http2Server {
-    pub(super) fn new(routes: Routes, limits: &Limits) -> Self {
+    pub(super) fn new(services: Services, limits: &Limits) -> Self {
+        let calls = CallLimits::new(limits.streams_per_connection);
         let mut http2 = chancery_http2::connection::builder(TokioExecutor::new());
         http2
-            .max_concurrent_streams(limits.streams_per_connection)
+            .max_concurrent_streams(calls.http2_streams())
             .initial_connection_window_size(WINDOW_BYTES);
         Self {
             slots: ConnectionSlots::new(limits, raise_open_files()),
             http2: Arc::new(http2),
             limiter: RequestLimiter::new(),
-            routes: routes.prepare(),
+            calls,
+            unanswered: TaskTracker::new(),
+            services,
         }
+    }
+
+    /// Waits until the response of every call has begun.
+    pub(super) async fn all_answered(&self) {
+        self.unanswered.close();
+        self.unanswered.wait().await;
     }
 
     /// A slot for a connection of a user. Logs why there is none.
@@ -141,33 +158,45 @@ impl Http2Server {
         end: impl Future<Output = ()>,
     ) {
         let Self {
-            limiter, routes, ..
+            limiter,
+            unanswered,
+            services,
+            ..
         } = self;
+        let calls = self.calls.slots();
+        let uid = slot.uid();
         let closing = CancellationToken::new();
         let request_closing = closing.clone();
         let handler = service_fn(move |request: Request<Incoming>| {
-            let routes = routes.clone();
-            let (head, body) = request.into_parts();
+            let (mut head, body) = request.into_parts();
+            head.extensions.insert(peer.clone());
             let mut call = Call::begin(head.uri.path());
             let body = Body::new(DrainedBody::new(body, request_closing.clone()));
-            let (body, permit) = limiter.limit(head.uri.path(), body);
-            let mut request = Request::from_parts(head, body);
-            request.extensions_mut().insert(peer.clone());
-            async move {
-                let response = routes.oneshot(request).await;
-                drop(permit);
-                response.map(|response| {
-                    call.responded(response.headers());
-                    response.map(|body| {
-                        Body::new(body.map_frame(move |frame| {
-                            if let Some(trailers) = frame.trailers_ref() {
-                                call.read_status(trailers);
-                            }
-                            frame
-                        }))
-                    })
-                })
-            }
+            let slot = calls.acquire(uid);
+            let services = services.clone();
+            let limiter = limiter.clone();
+            unanswered.track_future(async move {
+                let response = async {
+                    slot.as_ref().map_err(Status::clone)?;
+                    let routes = services.routes_for(head.uri.path()).await?;
+                    // After the wait, because the time limit of the request begins here.
+                    let (body, _permit) = limiter.limit(head.uri.path(), body);
+                    let Ok(response) = routes.oneshot(Request::from_parts(head, body)).await;
+                    Ok(response)
+                };
+                let response = response.await.unwrap_or_else(Status::into_http);
+                call.responded(response.headers());
+                Ok::<_, Infallible>(response.map(|body| {
+                    Body::new(body.map_frame(move |frame| {
+                        // A stream keeps its slot until it ends.
+                        let _held = &slot;
+                        if let Some(trailers) = frame.trailers_ref() {
+                            call.read_status(trailers);
+                        }
+                        frame
+                    }))
+                }))
+            })
         });
         let stream = TokioIo::new(AnyAuthority::new(stream));
         let mut connection = pin!(self.http2.serve_connection(stream, handler));
@@ -189,30 +218,5 @@ fn report(served: Result<(), hyper::Error>) {
     if let Err(error) = served {
         // Clients disconnect all the time; operators need no warning.
         tracing::debug!(%error, "a connection ended");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use chancery_http2::testing::LateClient;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn serve_requests_that_end_after_their_responses_keeps_the_connection() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let path = directory.path().join("api.sock");
-        let listener = UnixListener::bind(&path).expect("binds");
-        // Without services, every call is refused before its request is read.
-        let server = tokio::spawn(async move {
-            serve(listener, Routes::default(), &Limits::default()).await;
-        });
-        let stream = UnixStream::connect(&path).await.expect("connects");
-        let mut client = LateClient::connect(stream).await.expect("speaks HTTP/2");
-        for call in 0..200 {
-            let ended = client.call("/SpiffeWorkloadAPI/FetchX509SVID").await;
-            ended.unwrap_or_else(|error| panic!("call {call}: {error}"));
-        }
-        server.abort();
     }
 }

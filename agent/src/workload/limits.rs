@@ -7,7 +7,7 @@ pub(crate) struct Limits {
     pub(crate) connections: usize,
     /// Connections of one user id; at most three quarters of the total.
     pub(crate) connections_per_uid: usize,
-    /// Concurrent calls on one connection, streams included. Further calls wait.
+    /// Concurrent calls on one connection, streams included. Further calls fail.
     pub(crate) streams_per_connection: u32,
     /// Calls a second.
     pub(crate) rates: Rates,
@@ -31,7 +31,7 @@ impl Default for Limits {
         Self {
             connections: 10_000,
             connections_per_uid: 7_500,
-            streams_per_connection: 100,
+            streams_per_connection: 10_000,
             rates: Rates::default(),
         }
     }

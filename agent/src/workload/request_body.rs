@@ -1,6 +1,6 @@
 //! Limits the size and duration of requests before they are buffered.
 //!
-//! A request is read before its caller is attested. Every user of the host can start a hundred
+//! A request is read before its caller is attested. Every user of the host can start many
 //! requests on each connection and finish none, so unfinished requests must stay small.
 
 use std::sync::{Arc, OnceLock};

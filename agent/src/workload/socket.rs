@@ -3,12 +3,15 @@
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::os::unix::net::UnixListener;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use chancery_base::unix_socket::{self, NEW_NAME};
+use chancery_base::unix_socket::{self, CHECK_INTERVAL, Listener, NEW_NAME};
 use chancery_conditions::catalogue::agent::SOCKET_EXPOSED;
-use tokio::net::UnixListener;
+use chancery_conditions::catalogue::process::SOCKET_LOST;
 
+use super::socket_store::SocketStore;
 use crate::folders;
 
 /// Longest path of a socket (unix(7), `sun_path` without its final zero).
@@ -116,31 +119,65 @@ fn make_folder(dir: &Path, rule: SocketFolders) -> io::Result<()> {
 /// # Errors
 /// The folder or the socket cannot be created, other users could replace it, or another agent
 /// listens there.
-pub(crate) fn listen(path: &Path, rule: SocketFolders) -> io::Result<UnixListener> {
-    make_folder(path.parent().ok_or(io::ErrorKind::InvalidInput)?, rule)?;
-    let listener = bind(path, 0o777)?;
+pub(crate) fn listen(path: &Path, rule: SocketFolders) -> io::Result<Listener> {
+    let listener = keep_listening(path, 0o777, move |dir| make_folder(dir, rule))?;
     tracing::info!(network = "unix", address = %path.display(), "Starting agent APIs");
     Ok(listener)
 }
 
 /// As [`listen`], but only the agent's user and the socket's group may connect.
-pub(crate) fn listen_for_group(path: &Path, rule: SocketFolders) -> io::Result<UnixListener> {
-    let dir = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-    rule.make(dir, folders::make_for_administrators)?;
-    bind(path, 0o770)
+pub(crate) fn listen_for_group(path: &Path, rule: SocketFolders) -> io::Result<Listener> {
+    keep_listening(path, 0o770, move |dir| {
+        rule.make(dir, folders::make_for_administrators)
+    })
+}
+
+/// Listens at `path`, and again whenever the socket is deleted.
+fn keep_listening(
+    path: &Path,
+    mode: u32,
+    make_folder: impl Fn(&Path) -> io::Result<()> + Send + Sync + 'static,
+) -> io::Result<Listener> {
+    let open = move |path: &Path| {
+        make_folder(path.parent().ok_or(io::ErrorKind::InvalidInput)?)?;
+        let stored = SocketStore::of_process().take(path);
+        stored.map_or_else(|| bind(path, mode), Ok)
+    };
+    let has_failed = AtomicBool::new(false);
+    Listener::new(path, open(path)?, move |path| {
+        let opened = open(path);
+        let is_repeat = has_failed.swap(opened.is_err(), Ordering::Relaxed);
+        let socket = path.display().to_string();
+        match &opened {
+            Ok(_) => {
+                tracing::warn!(socket, "the socket was deleted; created it again");
+                SOCKET_LOST.clear(&socket);
+            }
+            Err(error) => {
+                let cause = format!("cannot create the socket {socket} again: {error}");
+                if !is_repeat {
+                    tracing::error!("{cause}");
+                }
+                SOCKET_LOST.note_for(5 * CHECK_INTERVAL, &socket, cause);
+            }
+        }
+        opened.ok()
+    })
 }
 
 fn bind(path: &Path, mode: u32) -> io::Result<UnixListener> {
     check_unused(path)?;
     check_path(path)?;
-    UnixListener::from_std(unix_socket::listen(path, mode)?)
+    let socket = unix_socket::listen(path, mode)?;
+    SocketStore::of_process().insert(path, &socket);
+    Ok(socket)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn listen(path: &Path) -> io::Result<UnixListener> {
+    fn listen(path: &Path) -> io::Result<Listener> {
         super::listen(path, SocketFolders::Closed)
     }
 
@@ -148,7 +185,8 @@ mod tests {
     async fn listen_replaces_a_stale_socket_and_no_other_file() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("made/api.sock");
-        drop(listen(&path).expect("listens"));
+        std::fs::create_dir(dir.path().join("made")).expect("makes");
+        drop(UnixListener::bind(&path).expect("listens"));
         let listener = listen(&path).expect("in the place of what was left");
         let busy = listen(&path).expect_err("one serves there");
         assert_eq!(busy.kind(), io::ErrorKind::AddrInUse);
@@ -157,7 +195,7 @@ mod tests {
             .collect();
         assert_eq!(left.len(), 1, "{left:?}");
         let mode = std::fs::metadata(&path).expect("is there").permissions();
-        assert_eq!(mode.mode() & 0o7777, 0o777);
+        assert_eq!(mode.mode() & 0o7777, 0o1777);
         drop(listener);
         std::fs::remove_file(&path).expect("removes");
         std::fs::write(&path, "precious").expect("writes");

@@ -75,7 +75,7 @@ pub(crate) async fn bind(
     Ok(accept(listener, move |client| {
         let page = page.to_string();
         let served = serve_once(client, REQUEST_LIMIT, move |_| {
-            http::Response::new(page.clone().into())
+            std::future::ready(http::Response::new(page.clone().into()))
         });
         tokio::time::timeout(REQUEST_LIMIT, served)
     }))

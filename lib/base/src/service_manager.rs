@@ -2,12 +2,17 @@
 //! uses.
 
 use std::ffi::OsStr;
-use std::io;
-use std::os::linux::net::SocketAddrExt as _;
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 use std::time::Duration;
+
+use rustix::net::{
+    SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketAddrUnix, sendmsg_addr,
+};
 
 /// Environment variable with the address of the manager.
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
@@ -21,7 +26,7 @@ pub struct ServiceManager(Option<Arc<Connection>>);
 #[derive(Debug)]
 struct Connection {
     socket: UnixDatagram,
-    address: SocketAddr,
+    address: SocketAddrUnix,
 }
 
 impl ServiceManager {
@@ -42,8 +47,8 @@ impl ServiceManager {
 
     fn at(address: &OsStr) -> io::Result<Self> {
         let address = match address.as_bytes() {
-            [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
-            [b'/', ..] => SocketAddr::from_pathname(address)?,
+            [b'@', name @ ..] => SocketAddrUnix::new_abstract_name(name)?,
+            [b'/', ..] => SocketAddrUnix::new(address)?,
             _ => return Err(io::Error::from(io::ErrorKind::Unsupported)),
         };
         let socket = UnixDatagram::unbound()?;
@@ -77,17 +82,38 @@ impl ServiceManager {
         self.send("STOPPING=1\n", status);
     }
 
+    /// Asks the manager to keep a copy of `file`, and to pass it to the next start of the service. The unit
+    /// needs `FileDescriptorStoreMax=`.
+    pub fn store(&self, name: &str, file: BorrowedFd<'_>) {
+        self.notify(&format!("FDSTORE=1\nFDNAME={name}"), &[file]);
+    }
+
+    /// Asks the manager to close the files that it keeps under this name.
+    pub fn remove_stored(&self, name: &str) {
+        self.notify(&format!("FDSTOREREMOVE=1\nFDNAME={name}"), &[]);
+    }
+
     fn send(&self, state: &str, status: &str) -> bool {
+        self.notify(&format!("{state}STATUS={}", status.replace('\n', " ")), &[])
+    }
+
+    /// `files` has at most one.
+    fn notify(&self, message: &str, files: &[BorrowedFd<'_>]) -> bool {
         let Some(Connection { socket, address }) = self.0.as_deref() else {
             return true;
         };
-        let message = format!("{state}STATUS={}", status.replace('\n', " "));
-        match socket.send_to_addr(message.as_bytes(), address) {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = SendAncillaryBuffer::new(&mut space);
+        if !files.is_empty() {
+            control.push(SendAncillaryMessage::ScmRights(files));
+        }
+        let text = [IoSlice::new(message.as_bytes())];
+        match sendmsg_addr(socket, address, &text, &mut control, SendFlags::NOSIGNAL) {
             Ok(_) => true,
             Err(error) => {
                 tracing::warn!(%error, message, "the service manager was not notified");
                 // Other errors are permanent.
-                error.kind() != std::io::ErrorKind::WouldBlock
+                error != rustix::io::Errno::WOULDBLOCK
             }
         }
     }
@@ -95,6 +121,9 @@ impl ServiceManager {
 
 #[cfg(test)]
 mod tests {
+    use std::os::linux::net::SocketAddrExt as _;
+    use std::os::unix::net::SocketAddr;
+
     use super::*;
 
     fn received(socket: &UnixDatagram) -> String {

@@ -47,16 +47,18 @@ pub fn for_method(method: &Method, mut response: Response<Full<Bytes>>) -> Respo
 ///
 /// # Errors
 /// The client broke the protocol or the connection, or was too slow.
-pub async fn serve_once(
+pub async fn serve_once<F: Future<Output = Response<Full<Bytes>>> + Send + 'static>(
     stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
     head_limit: Duration,
-    answer: impl Fn(&Request<Incoming>) -> Response<Full<Bytes>> + Send + Sync,
+    answer: impl Fn(&Request<Incoming>) -> F + Send + Sync,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let requested = Notify::new();
     let service = service_fn(|request: Request<Incoming>| {
         requested.notify_one();
-        let response = for_method(request.method(), answer(&request));
+        let response = answer(&request);
         async move {
+            let response = response.await;
+            let response = for_method(request.method(), response);
             discard(request.into_body()).await;
             Ok::<_, Infallible>(response)
         }

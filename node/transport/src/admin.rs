@@ -3,17 +3,19 @@
 //! File permissions decide who may connect. The socket never has wider permissions than 0770,
 //! not even for a moment. Its directory is created with mode 0750. If other users can change it or
 //! a parent, that is a condition. A socket on which another server answers is never replaced, and
-//! only sockets are ever deleted.
+//! only sockets are ever deleted. If the socket is deleted, the server creates it again.
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::FileTypeExt;
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use chancery_base::{folders, unix_socket};
+use chancery_base::unix_socket::{self, CHECK_INTERVAL, Listener};
+use chancery_base::{errors, folders};
+use chancery_conditions::catalogue::process::SOCKET_LOST;
 use chancery_conditions::catalogue::server::ADMIN_SOCKET_EXPOSED;
-use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -62,10 +64,7 @@ fn failed(step: &'static str, path: &Path) -> impl FnOnce(io::Error) -> AdminSoc
 /// A bound admin socket. Its file is deleted when it is dropped.
 #[derive(Debug)]
 pub struct AdminSocket {
-    listener: UnixListener,
-    path: PathBuf,
-    /// Device and inode of its file, so that no other file is deleted.
-    file: (u64, u64),
+    listener: Listener,
 }
 
 impl AdminSocket {
@@ -74,34 +73,14 @@ impl AdminSocket {
     /// # Errors
     /// [`AdminSocketError`].
     pub fn bind(path: &Path) -> Result<Self, AdminSocketError> {
-        let (Some(directory), Some(_)) = (path.parent(), path.file_name()) else {
-            return Err(AdminSocketError::Path(path.to_owned()));
-        };
-        match folders::make_for_administrators(directory) {
-            Ok(()) => {}
-            // Such as an `emptyDir` of Kubernetes. The command line checks who serves the socket. The
-            // owner of the directory could choose the socket's group, and so must be trusted.
-            Err(error) if folders::check_owners(directory).is_ok() => {
-                tracing::warn!(%error, "other users can replace the admin socket");
-                ADMIN_SOCKET_EXPOSED.raise("", error);
-            }
-            Err(error) => return Err(failed("use directory", directory)(error)),
-        }
-        refuse_unless_stale(path)?;
-        let listener = unix_socket::listen(path, SOCKET_MODE)
-            .and_then(UnixListener::from_std)
-            .map_err(failed("bind a socket at", path))?;
-        let metadata = fs::symlink_metadata(path).map_err(failed("look at", path))?;
-        Ok(Self {
-            listener,
-            path: path.to_owned(),
-            file: (metadata.dev(), metadata.ino()),
-        })
+        let listener = Listener::new(path, listen(path)?, listen_again);
+        let listener = listener.map_err(failed("bind a socket at", path))?;
+        Ok(Self { listener })
     }
 
     /// The path of the socket.
     pub fn path(&self) -> &Path {
-        &self.path
+        self.listener.path()
     }
 
     /// Serves until `shutdown`, and returns when the calls in progress have ended. Requests have
@@ -120,9 +99,8 @@ impl AdminSocket {
                 () = shutdown.cancelled() => break,
                 accepted = self.listener.accept() => accepted,
             };
-            let caller = accepted.and_then(|(stream, _)| {
-                stream.peer_cred().map(|credentials| (stream, credentials))
-            });
+            let caller = accepted
+                .and_then(|stream| stream.peer_cred().map(|credentials| (stream, credentials)));
             let (stream, credentials) = match caller {
                 Ok(accepted) => accepted,
                 Err(error) => {
@@ -167,11 +145,44 @@ impl AdminSocket {
 
 impl Drop for AdminSocket {
     fn drop(&mut self) {
-        // Another server may have replaced it since.
-        let ours = fs::symlink_metadata(&self.path)
-            .is_ok_and(|found| (found.dev(), found.ino()) == self.file);
-        if ours && let Err(error) = fs::remove_file(&self.path) {
-            tracing::warn!(%error, path = %self.path.display(), "cannot delete the admin socket");
+        if let Err(error) = self.listener.remove_file() {
+            tracing::warn!(%error, path = %self.path().display(), "cannot delete the admin socket");
+        }
+    }
+}
+
+fn listen(path: &Path) -> Result<UnixListener, AdminSocketError> {
+    let (Some(directory), Some(_)) = (path.parent(), path.file_name()) else {
+        return Err(AdminSocketError::Path(path.to_owned()));
+    };
+    match folders::make_for_administrators(directory) {
+        Ok(()) => {}
+        // Such as an `emptyDir` of Kubernetes. The command line checks who serves the socket. The
+        // owner of the directory could choose the socket's group, and so must be trusted.
+        Err(error) if folders::check_owners(directory).is_ok() => {
+            tracing::warn!(%error, "other users can replace the admin socket");
+            ADMIN_SOCKET_EXPOSED.raise("", error);
+        }
+        Err(error) => return Err(failed("use directory", directory)(error)),
+    }
+    refuse_unless_stale(path)?;
+    unix_socket::listen(path, SOCKET_MODE).map_err(failed("bind a socket at", path))
+}
+
+fn listen_again(path: &Path) -> Option<UnixListener> {
+    match listen(path) {
+        Ok(listener) => {
+            tracing::warn!(path = %path.display(), "the admin socket was deleted; created it again");
+            SOCKET_LOST.clear("");
+            Some(listener)
+        }
+        Err(error) => {
+            let cause = format!(
+                "cannot create the admin socket again: {}",
+                errors::chain(&error)
+            );
+            SOCKET_LOST.note_for(5 * CHECK_INTERVAL, "", cause);
+            None
         }
     }
 }
@@ -198,6 +209,8 @@ fn refuse_unless_stale(path: &Path) -> Result<(), AdminSocketError> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
     use crate::testing::{Echo, echoed};
 
@@ -229,7 +242,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = at(&dir);
         let socket = AdminSocket::bind(&path).unwrap();
-        assert_eq!(mode(&path), 0o770);
+        assert_eq!(mode(&path), 0o1770);
         assert_eq!(mode(path.parent().unwrap()) & 0o027, 0);
         let names: Vec<_> = fs::read_dir(path.parent().unwrap()).unwrap().collect();
         assert_eq!(names.len(), 1, "{names:?}");
@@ -248,7 +261,7 @@ mod tests {
         ));
         drop(first);
         // A killed server leaves a socket on which nobody listens.
-        drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
+        drop(UnixListener::bind(&path).unwrap());
         assert!(path.exists());
         assert!(AdminSocket::bind(&path).is_ok());
     }
@@ -287,6 +300,28 @@ mod tests {
         let said = echoed(channel).await.unwrap();
         let uid = rustix::process::geteuid().as_raw();
         assert_eq!(said, format!("local {uid}"));
+        shutdown.cancel();
+        server.await.unwrap();
+        assert!(!path.exists());
+    }
+
+    #[tokio::test]
+    async fn serve_after_its_directory_was_deleted_creates_the_socket_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = at(&dir);
+        let socket = AdminSocket::bind(&path).unwrap();
+        let shutdown = CancellationToken::new();
+        let server = tokio::spawn(socket.serve(Limits::of_admins(), Echo, shutdown.clone()));
+        fs::remove_dir_all(path.parent().unwrap()).unwrap();
+        let created = async {
+            while !path.exists() {
+                tokio::time::sleep(CHECK_INTERVAL / 20).await;
+            }
+        };
+        tokio::time::timeout(30 * CHECK_INTERVAL, created)
+            .await
+            .unwrap();
+        echoed(connect_admin(&path).await).await.unwrap();
         shutdown.cancel();
         server.await.unwrap();
         assert!(!path.exists());

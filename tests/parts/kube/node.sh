@@ -57,7 +57,7 @@ node() { # runs as process 1 of the cluster's own namespaces
   set -- vm/overcommit_memory 1 kernel/panic 10 kernel/panic_on_oops 1
   while [ $# -gt 0 ]; do echo $2 > "$W/${1//\//.}"; mount --bind "$W/${1//\//.}" /proc/sys/$1; shift 2; done
   echo "nameserver 10.244.0.1" > "$W/resolv.conf"; mount --bind "$W/resolv.conf" /etc/resolv.conf
-  local d; for d in /run/netns /run/containerd /run/chancery-agent /run/spire /var/log /var/lib/kubelet /var/lib/cni; do
+  local d; for d in /run/netns /run/containerd /run/chancery-agent /run/chancery-state /run/spire /var/log /var/lib/kubelet /var/lib/cni; do
     mkdir -p $d; mount -t tmpfs -o mode=755 none $d; done   # left empty outside
   mount --make-rshared /
   control

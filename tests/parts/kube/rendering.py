@@ -48,6 +48,7 @@ def refused_values() -> None:
         "admin.ingress.host is required": {"admin": {"enabled": True, "ingress": {"enabled": True}}},
         "needs federation.enabled": {"federation": {"ingress": {"enabled": True}}},
         "needs agent.adminSocketDir": {"agent": {"authorizedDelegates": ["spiffe://example.org/a"]}},
+        "must not overlap /run/chancery-state": {"agent": {"socketDir": "/run/"}},
         "must be outside agent.socketDir": {"agent": {"socketDir": "/run/a/", "adminSocketDir": "/run/a/admin"}},
         "needs an agent.namespace": {"agent": {"createNamespace": True}},
         "externalAddress": {"externalAddress": "https://a.test"},

@@ -86,7 +86,9 @@ def outside_host(shape: Shape, invitation: str) -> Iterator[Path]:
     run("chancery-agent", "join", "-dir", folder, stdin=invitation)
     shape.remote(f"entry create -parentID spiffe://example.org/vm-1 -spiffeID {OUTSIDE_ID} -selector unix:uid:0")
     with process(folder / "log", "chancery-agent", "run", "-config", next(folder.rglob("agent.toml"))):
-        yield until("socket", lambda: next(folder.rglob("api.sock"), None))
+        socket = until("socket", lambda: next(folder.rglob("api.sock"), None))
+        until("agent", lambda: "serving the Workload API" in (folder / "log").read_text())
+        yield socket
 
 
 @contextmanager

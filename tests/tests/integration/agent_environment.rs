@@ -215,13 +215,12 @@ async fn agent_on_a_strict_host_behind_a_proxy_serves_workloads() -> anyhow::Res
     let output = host.command(&["healthcheck"], 0)?;
     ensure!(output.status.code() == Some(1), "{}", text(&output));
     ensure!(
-        text(&output).contains("workload attestation failed"),
+        text(&output).contains("mount it with gid=GROUP"),
         "{}",
         text(&output)
     );
     let log = host.log();
-    ensure!(log.contains("/status: No such file or directory"), "{log}");
-    ensure!(log.contains("; /proc is mounted with hidepid"), "{log}");
+    ensure!(log.contains("if /proc has hidepid"), "{log}");
     ensure!(!log.contains("secret"), "{log}");
 
     std::fs::rename(host.path("own/log"), host.path("own/log.1"))?;

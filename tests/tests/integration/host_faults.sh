@@ -45,7 +45,7 @@ full_disk() {
     cp snapshot/agent.json "$DATA"
     run_agent web-1
     eventually grep -E 'not its last SVID|removing SVID' web-1.log
-    refuses 'no agent serves' ask healthcheck
+    refuses 'agent is unhealthy' ask healthcheck
 }
 
 expires_before_an_answer() {
@@ -94,7 +94,7 @@ wrong_backup() {
     : >web-1.log
     run_agent web-1
     eventually grep 'refuses this agent.*it was evicted' web-1.log
-    refuses 'no agent serves' ask healthcheck
+    refuses 'agent is unhealthy' ask healthcheck
     [ ! -e "$DATA/agent.json" ]
 }
 

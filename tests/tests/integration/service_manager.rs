@@ -1,12 +1,15 @@
 //! Checks what a server and an agent report to systemd, through a socket like systemd's.
 
+use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Options, bin_dir};
+use chancery_api::workload::X509svidRequest;
+use chancery_tests::cluster::{Cluster, LIMIT, Options, bin_dir, eventually};
 use chancery_tests::host::Host;
 use chancery_tests::notify::Manager;
+use chancery_tests::workload::{client, ids, request};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::disks::node::gone;
@@ -93,4 +96,73 @@ async fn agent_start_notifies_ready_when_serving_and_stopping() -> anyhow::Resul
     ensure!(is_serving, "READY=1 was sent before the socket existed");
     stopping?;
     Ok(())
+}
+
+/// An agent that is started as systemd does it, with the socket that the manager has stored.
+struct Service(Child);
+
+impl Service {
+    fn start(host: &Host, manager: &Manager) -> anyhow::Result<Self> {
+        let mut command = Command::new("sh");
+        command
+            .args([
+                "-c",
+                "export LISTEN_PID=$$; exec \"$@\" 3<&0 </dev/null",
+                "sh",
+            ])
+            .arg(bin_dir()?.join("chancery-agent"))
+            .args(["run", "-config", text(&host.config())?])
+            .env("NOTIFY_SOCKET", manager.address())
+            .stdin(Stdio::null());
+        if let Some((name, socket)) = manager.stored()?.pop() {
+            command
+                .env("LISTEN_FDS", "1")
+                .env("LISTEN_FDNAMES", name)
+                .stdin(socket);
+        }
+        Ok(Self(command.spawn()?))
+    }
+}
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn agent_restart_with_stored_socket_answers_calls_from_the_gap() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        ..Options::default()
+    })?;
+    let mut host = Host::start(&cluster).await?;
+    let entry = host.entry(&cluster, "/web", rustix::process::geteuid().as_raw());
+    cluster.create(&cluster.nodes()[0], vec![entry]).await?;
+    host.serves().await?;
+    host.kill()?;
+    let manager = Manager::listen()?;
+    let mut agent = Service::start(&host, &manager)?;
+    manager.until("STATUS=Serving the Workload API")?;
+
+    for signal in [Signal::KILL, Signal::TERM] {
+        kill_process(Pid::from_child(&agent.0), signal)?;
+        agent.0.wait()?;
+        let mut workload = client(UnixStream::connect(host.socket())?).await?;
+        agent = Service::start(&host, &manager)?;
+        let mut stream = workload.fetch_x509svid(request(X509svidRequest {})).await?;
+        let first = stream.get_mut().message().await?.context("a message")?;
+        ensure!(ids(&first) == ["spiffe://example.org/web"]);
+    }
+
+    // Calls do not wait for an agent that cannot start.
+    drop(agent);
+    std::fs::write(host.config(), "no configuration")?;
+    ensure!(!Service::start(&host, &manager)?.0.wait()?.success());
+    let is_closed = || async { Ok(UnixStream::connect(host.socket()).err()) };
+    eventually("a closed socket", LIMIT, is_closed)
+        .await
+        .map(drop)
 }

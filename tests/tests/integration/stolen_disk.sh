@@ -39,8 +39,8 @@ TOML
 }
 invited_host() { chancery-agent join -dir "$1" && run_agent "$1" && eventually is_served "$1"; }
 is_served() { agent_api "$1" fetch x509 -timeout 1s -write "$1" && accepted "$1/svid.0.pem"; }
-# An agent that was refused at its start opens no socket. One that already ran has dropped its SVIDs.
-is_not_served() { refuses 'no agent serves|no identity issued' agent_api "$1" fetch x509; }
+# An agent that was refused at its start is not ready, or has exited. One that already ran has dropped its SVIDs.
+is_not_served() { refuses 'no agent serves|no identity issued|no response from the agent|transport error' agent_api "$1" fetch x509 -timeout 1s; }
 has_answer() { grep -E 'locked|banned|evicted|already been used' "$1.log" || is_served "$1"; }
 is_rekeyed() { refuses 'was rekeyed' administers "$1"; }
 # OpenSSL goes on without the server's new root, so it is the server that refuses.

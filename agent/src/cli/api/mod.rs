@@ -127,7 +127,9 @@ impl Common {
         match tokio::time::timeout(timeout, answer).await {
             Ok(answer) => Ok(answer?),
             Err(_) => {
-                bail!("no response from the agent within {timeout:?}; use -timeout to wait longer")
+                bail!(
+                    "no response from the agent within {timeout:?}; use -timeout to wait longer, or run `chancery-agent healthcheck`"
+                )
             }
         }
     }

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use chancery_base::environment;
+use chancery_base::unix_socket::Listener;
 use chancery_identity::x509_svid::read_svid;
 use chancery_tls::client_check::{server_config, verifier};
 use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::SingleCertAndKey;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tonic::service::Routes;
 
@@ -21,7 +22,7 @@ use super::{Broker, BrokerApi, BrokerSettings, Peer};
 use crate::manager::AgentStatus;
 use crate::workload::client_svids::{verify, verify_client};
 use crate::workload::connection_slots::ConnectionSlot;
-use crate::workload::connections::{Http2Server, accept};
+use crate::workload::connections::{Http2Server, Services, accept};
 use crate::workload::grpc::{Methods as _, Server};
 use crate::workload::{Limits, SocketFolders, Workloads, listen_for_group, with_reflection};
 
@@ -31,7 +32,7 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The listeners of the Broker API.
 pub(crate) struct Endpoint {
-    unix: Option<UnixListener>,
+    unix: Option<Listener>,
     tcp: Option<TcpListener>,
     settings: BrokerSettings,
 }
@@ -68,7 +69,7 @@ impl Endpoint {
             reviews_access: self.settings.reviews_access,
         }));
         let connections = |routes, is_tcp| Connections {
-            server: Http2Server::new(routes, &Limits::of_delegates()),
+            server: Http2Server::new(Services::new(routes), &Limits::of_delegates()),
             is_tcp,
             brokers: self.settings.brokers.as_slice().into(),
             workloads: Arc::clone(&workloads),
@@ -79,7 +80,7 @@ impl Endpoint {
             let routes = with_reflection(routes.clone(), &[BrokerApi::NAME]);
             let connections = connections(routes, false);
             loop {
-                let (stream, _) = accept(|| listener.accept()).await;
+                let stream = accept(|| listener.accept()).await;
                 let uid = stream.peer_cred().map(|peer| peer.uid());
                 connections.start(stream, uid);
             }

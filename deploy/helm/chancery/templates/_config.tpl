@@ -196,6 +196,7 @@ trust_domain: {{ quote .Values.trustDomain }}
 servers: {{ include "chancery.servers" . | splitList "," | toJson }}
 trust_bundle_path: /run/bundle/bundle.crt
 data_dir: /var/lib/chancery-agent/data
+cache: {directory: /var/lib/chancery-agent/cache}
 socket_path: /run/sockets/{{ $values.socketName }}
 {{- if $values.adminSocketDir }}
 admin_socket_path: /run/admin/{{ $values.adminSocketName }}

@@ -4,6 +4,7 @@
 {{- $name := include "chancery.fullname" . }}
 {{- $settings := include "chancery.agentSettings" . | fromJson }}
 {{- $context := $values.podSecurityContext | default dict }}
+{{- $user := dig "runAsUser" (dig "runAsUser" 65532 $context) ($values.securityContext | default dict) | int64 }}
 {{- $folders := dict "sockets" (dict "socket" $values.socketName "aliases" $values.socketAliases) }}
 {{- if $values.adminSocketDir }}
 {{- $_ := set $folders "admin" (dict "socket" $values.adminSocketName) }}
@@ -42,7 +43,10 @@ spec:
           args:
             - prepare-socket-dir
             - -socketPath=/run/{{ $volume }}/{{ .socket }}
-            - -owner={{ dig "runAsUser" (dig "runAsUser" 65532 $context) ($values.securityContext | default dict) | int64 }}
+            - -owner={{ $user }}
+            {{- if eq $volume "sockets" }}
+            - -stateDir=/run/state
+            {{- end }}
             {{- range .aliases }}
             - -alias={{ . }}
             {{- end }}
@@ -54,7 +58,11 @@ spec:
             capabilities: {drop: [ALL], add: [CHOWN]}
             seccompProfile: {type: RuntimeDefault}
           resources: {{ toJson $values.resources }}
-          volumeMounts: [{name: {{ $volume }}, mountPath: /run/{{ $volume }}}]
+          volumeMounts:
+            - {name: {{ $volume }}, mountPath: /run/{{ $volume }}}
+            {{- if eq $volume "sockets" }}
+            - {name: state, mountPath: /run/state}
+            {{- end }}
         {{- end }}
         {{- end }}
         {{- end }}
@@ -76,7 +84,7 @@ spec:
             {{- end }}
           ports:
             - {name: metrics, containerPort: {{ include "chancery.port" $settings.metrics.address }}}
-          # No liveness probe: a restart during an outage of the servers would drop valid SVIDs.
+          # No liveness probe: a restart repairs nothing while the agent responds.
           readinessProbe:
             {{- if regexMatch `^(127\.|\[::1\])` $settings.health.address }}
             # The kubelet cannot reach a loopback address. The agent attests each call of this command.
@@ -118,7 +126,14 @@ spec:
             sources:
               - serviceAccountToken: {path: spire-agent, audience: spire-server, expirationSeconds: 7200}
         - name: state
-          emptyDir: {medium: Memory, sizeLimit: 16Mi}
+          {{- if or $values.prepareSocketDir (eq $user 0) }}
+          # It outlasts the pod. An agent with another identity or user gets another folder.
+          {{- $identity := list .Release.Namespace $name $settings.trust_domain $settings.node_attestor $user | toJson | sha256sum | trunc 16 }}
+          hostPath: {path: /run/chancery-state/{{ $identity }}, type: DirectoryOrCreate}
+          {{- else }}
+          # Without the init container, only root can write to a folder of the node.
+          emptyDir: {medium: Memory}
+          {{- end }}
         - name: sockets
           hostPath: {path: {{ quote $values.socketDir }}, type: DirectoryOrCreate}
         {{- with $values.adminSocketDir }}

@@ -15,6 +15,11 @@
 {{- if and .Values.agent.adminSocketDir (hasPrefix (printf "%s/" (clean .Values.agent.socketDir)) (printf "%s/" (clean .Values.agent.adminSocketDir))) }}
 {{- fail "agent.adminSocketDir must be outside agent.socketDir, which workloads mount" }}
 {{- end }}
+{{- range $key, $folder := pick .Values.agent "socketDir" "adminSocketDir" }}
+{{- if and $folder (regexMatch "^(/|(/var)?/run(/chancery-state(/.*)?)?)$" (clean $folder)) }}
+{{- fail (printf "agent.%s must not overlap /run/chancery-state, which has the agent's keys; use a folder of its own" $key) }}
+{{- end }}
+{{- end }}
 {{- if .Values.oidc.enabled }}
 {{- $_ := required "oidc.issuer is required, for example https://oidc.example.org" (dig "issuance" "jwt_issuer" "" $settings) }}
 {{- if not (or $settings.oidc.serving_cert_file $settings.oidc.acme) }}

@@ -12,9 +12,14 @@ kinds! {
         runbook: "reference/telemetry.md#logs";
 
     CONNECTIONS_REFUSED: "connections_refused", Warning,
-        meaning: "A port or socket has reached its limit of connections, or cannot accept any.",
-        remedy: "Raise the limit, or look for a client that does not close its connections.",
+        meaning: "A port or socket has reached its limit of connections or of open calls, or cannot accept any.",
+        remedy: "Raise the limit, or look for a client that does not close its connections or streams.",
         runbook: "reference/pacing.md#refused-calls";
+
+    SOCKET_LOST: "socket_lost", Critical,
+        meaning: "The file of a Unix socket was deleted or replaced, and cannot be created again. New clients cannot connect.",
+        remedy: "Correct the permissions of the socket's folder, or stop the other program that uses its path. The socket is then created again.",
+        runbook: "reference/installation.md#if-a-socket-is-deleted";
 
     SERVER_NAME_UNRESOLVED: "server_name_unresolved", Warning,
         meaning: "The name of a server, or of a server of the parent cluster, cannot be resolved. If a configured name belongs to no current server, this is reported only while no server is available.",

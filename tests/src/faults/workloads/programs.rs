@@ -14,6 +14,7 @@ use crate::faults::clock;
 use crate::faults::cluster::{TRUST_DOMAIN, hex};
 use crate::faults::node::write_private;
 use crate::tls::connect_admin;
+use crate::workload::connect_serving;
 
 pub(super) const DEPARTMENT: &str = "payments";
 /// Time limit for a program to start.
@@ -50,7 +51,9 @@ pub(super) async fn department(home: &Path, parent: &Path, port: u16) -> anyhow:
     .await?;
     cli(
         parent,
-        &format!("department enrol {DEPARTMENT} -nodes 1 -write {at}/enrolment.json"),
+        &format!(
+            "department enrol {DEPARTMENT} -sharedTrustDomain -nodes 1 -write {at}/enrolment.json"
+        ),
     )
     .await?;
     let config = format!(
@@ -87,7 +90,10 @@ pub(super) async fn agent(
         "servers = '{address}'\ntrust_bundle_path = '{at}/bundle.pem'\njoin_token_file = '{at}/token'\n\
          socket_path = '{at}/public/api.sock'\n"
     );
-    start(home, &["chancery-agent"], &config, "public/api.sock").await
+    let agent = start(home, &["chancery-agent"], &config, "public/api.sock").await?;
+    let serves = || async { connect_serving(&agent.socket).await.map(Some) };
+    eventually("the Workload API", START_LIMIT, serves).await?;
+    Ok(agent)
 }
 
 async fn start(home: &Path, words: &[&str], config: &str, socket: &str) -> anyhow::Result<Daemon> {

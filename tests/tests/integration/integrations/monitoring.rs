@@ -30,7 +30,7 @@ async fn monitoring_page_shows_health_log_level_state_and_metrics() -> anyhow::R
         ensure!(shown.contains(part), "{part} is not in {shown}");
     }
     let socket = "-socketPath run/chancery-agent/admin/api.sock";
-    ensure!(example.run("stat -c %a run/chancery-agent/admin/api.sock")? == "770\n");
+    ensure!(example.run("stat -c %a run/chancery-agent/admin/api.sock")? == "1770\n");
     ensure!(!example.host.log().contains("PID attested"));
     let levels = example.run(&format!(
         "chancery-agent logger set -level DEBUG -output json {socket}"
