@@ -95,7 +95,7 @@ pub(super) fn create_join_token(
         ..Outcome::default()
     };
     if let Some(alias) = &command.alias {
-        let result = entry::create_one(txn, limits, alias)?;
+        let result = entry::create_one(txn, limits.for_token(), alias)?;
         if result.breach.is_some() {
             return Ok(Ok(Outcome {
                 breach: result.breach,

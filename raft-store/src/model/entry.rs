@@ -73,18 +73,17 @@ impl Entry {
 
     /// Whether it only names a host or admits a department's server, so that nobody has written it.
     pub fn is_automatic(&self) -> bool {
-        let is_alias = !self.admin
-            && !self.downstream
-            && matches!(self.selectors.as_slice(), [only] if only.kind == "spiffe_id" && only.value.ends_with(self.parent_path.as_str()));
+        let is_alias = !self.admin && !self.downstream && self.names_hosts();
         self.parent_path.starts_with(super::Agent::JOIN_TOKEN_PATH)
             && (is_alias
                 || self.downstream && self.spiffe_path.starts_with(super::Department::SERVERS))
     }
 
-    /// Whether it gives a name to hosts, instead of an identity to their workloads.
+    /// Whether it is a node alias or has the form of a join token's alias. An editor can write that form too.
     pub fn names_hosts(&self) -> bool {
         self.parent_path == crate::directory::SERVER_PATH
-            || matches!(self.selectors.as_slice(), [only] if only.kind == "spiffe_id" && only.value.ends_with(self.parent_path.as_str()))
+            || self.parent_path.starts_with(super::Agent::JOIN_TOKEN_PATH)
+                && matches!(self.selectors.as_slice(), [only] if only.kind == "spiffe_id" && only.value.ends_with(self.parent_path.as_str()))
     }
 
     /// Whether it is the alias entry of a join token. Such an entry is deleted with the agent that

@@ -1,11 +1,13 @@
 //! An editor's entries below the department's own IDs.
 
 use chancery_raft_store::Actor;
+use chancery_raft_store::apply::token_of_agent;
 use chancery_raft_store::command::{
-    EntryFields, EntryUpdate, Principal, Rule, SyncEstate, UpdateDepartment, UpdateEntries,
+    CreateJoinToken, EntryFields, EntryUpdate, Principal, Rule, SyncEstate, UpdateDepartment,
+    UpdateEntries,
 };
 use chancery_raft_store::directory::SERVER_PATH;
-use chancery_raft_store::model::{Binding, Role, Selector};
+use chancery_raft_store::model::{Agent, Binding, JoinToken, Role, Selector};
 
 use super::departments::department;
 use super::standing::directory;
@@ -21,6 +23,7 @@ fn world() -> World {
     let mut world = World::new();
     let mut ads = department("ads", "/ads", "");
     ads.limits.max_entries = 100;
+    ads.limits.max_agents = 100;
     ads.limits.allowed_parents = vec![SHARED.into()];
     let policy = ads.limits.policy.get_or_insert_default();
     let Selector { kind, value } = selector("ads");
@@ -151,6 +154,62 @@ fn create_and_delete_entries_on_other_hosts_are_refused() {
         delete,
     ] {
         assert_eq!(as_editor(&mut world, command), Some(Rule::Parent));
+    }
+}
+
+#[test]
+fn write_entries_with_a_hosts_name_is_refused_whatever_their_selector() {
+    let mut world = world();
+    let alias = |id, parent: &str| Entry {
+        selectors: vec![Selector {
+            kind: "spiffe_id".into(),
+            value: format!("spiffe://example.org{parent}"),
+        }]
+        .into(),
+        ..entry(id, parent, "/ads/host", &["x"])
+    };
+    let token = |id, token| {
+        let parent = format!("{}{token}", Agent::JOIN_TOKEN_PATH);
+        let command = Command::CreateJoinToken(CreateJoinToken {
+            token: Some(JoinToken {
+                sha256: token_of_agent(&parent).unwrap(),
+                ..JoinToken::default()
+            }),
+            ttl: 60,
+            alias: Some(alias(id, &parent)),
+            accept_similar_alias: false,
+        });
+        (parent, command)
+    };
+    let (laptop, mut command) = token("ads.laptop", "laptop");
+    if let Command::CreateJoinToken(CreateJoinToken {
+        alias: Some(alias), ..
+    }) = &mut command
+    {
+        alias.spiffe_path = "/ads/laptop".into();
+    }
+    world.ok(command);
+    world.create(vec![entry("ads.old", &laptop, "/ads/host", &["x"])]);
+    world.ok(token("ads.host", "host").1);
+
+    let update = |values| {
+        Command::UpdateEntries(UpdateEntries {
+            updates: vec![EntryUpdate {
+                id: "ads.old".into(),
+                values: Some(values),
+                fields: Some(EntryFields::ALL),
+            }],
+        })
+    };
+    let refused = Some(Rule::HostName);
+    for (command, expected) in [
+        (create(&[alias("ads.new", "/ads/laptop")]), refused),
+        (create(&[alias("ads.new", &laptop)]), refused),
+        (update(alias("ads.old", &laptop)), refused),
+        (update(entry("ads.old", &laptop, "/ads/host", &["y"])), None),
+        (token("ads.second", "second").1, None),
+    ] {
+        assert_eq!(as_editor(&mut world, command), expected);
     }
 }
 

@@ -107,7 +107,7 @@ impl Model {
         let is_editor = DEPARTMENTS.iter().any(|name| self.is(who, EDITORS, name));
         let sees = |department| require(self.is(who, ANY, department), NotFound);
         match action {
-            Action::Create(new) => self.allows_new(who, new, None),
+            Action::Create(new) => self.spares_names(new).and(self.allows_new(who, new, None)),
             Action::Update(Wish { id, .. }) | Action::Delete(id) => {
                 require(is_editor, Denied)?;
                 let old = self.entries.get(id).ok_or(NotFound)?;
@@ -121,7 +121,10 @@ impl Model {
                     Denied,
                 )?;
                 match action {
-                    Action::Update(new) => self.allows_new(who, new, Some(old)),
+                    Action::Update(new) => {
+                        self.spares_names(new)?;
+                        self.allows_new(who, new, Some(old))
+                    }
                     _ => Ok(()),
                 }
             }
@@ -182,6 +185,19 @@ impl Model {
         }
     }
 
+    /// Only the alias of a new join token may have the name of another host.
+    fn spares_names(&self, new: &Wish) -> Result<(), Answer> {
+        let is_name = |e: &Wish| {
+            e.parent == "/spire/server" || e.selects_parent && e.parent.contains("join_token")
+        };
+        let is_known = self.entries.get(&new.id).is_some_and(|e| {
+            e.path == new.path && e.parent == new.parent && (is_name(e) || !is_name(new))
+        });
+        let mut others = self.entries.values().filter(|e| e.id != new.id);
+        let is_taken = others.any(|e| e.path == new.path && e.parent != new.parent && is_name(e));
+        require(is_known || new.parent == new.path || !is_taken, Denied)
+    }
+
     fn allows_new(&self, who: &str, new: &Wish, old: Option<&Wish>) -> Result<(), Answer> {
         let department = owner(new.path);
         require(
@@ -190,16 +206,6 @@ impl Model {
         )?;
         require(
             new.ttl <= TTL_MAX && (!new.federates || department == "a"),
-            Denied,
-        )?;
-        let is_known = self
-            .entries
-            .get(&new.id)
-            .is_some_and(|e| e.path == new.path && e.parent == new.parent);
-        let names_host =
-            |e: &Wish| e.id != new.id && e.path == new.path && e.parent == "/spire/server";
-        require(
-            is_known || new.parent == new.path || !self.entries.values().any(names_host),
             Denied,
         )?;
         require(old.is_some() || !self.entries.contains_key(&new.id), Other)?;

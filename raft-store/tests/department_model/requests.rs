@@ -7,7 +7,7 @@ use chancery_raft_store::command::{
     SetSwarm, UpdateEntries,
 };
 use chancery_raft_store::model::{
-    Binding, Department, Entry, FederatedBundle, JoinToken, Limits, Role, SignIn, Swarm,
+    Binding, Department, Entry, FederatedBundle, JoinToken, Limits, Role, Selector, SignIn, Swarm,
 };
 use chancery_raft_store::{Actor, Command, Proposal};
 
@@ -96,6 +96,7 @@ impl Dice {
             ttl: if self.rarely() { TTL_MAX + 1 } else { TTL_MAX },
             admin: self.below(30) == 0,
             downstream: self.below(30) == 0,
+            selects_parent: false,
         }
     }
 
@@ -125,6 +126,8 @@ pub(super) struct Wish {
     pub(super) ttl: i32,
     pub(super) admin: bool,
     pub(super) downstream: bool,
+    /// Its selector is the parent's SPIFFE ID, as in the alias of a join token.
+    pub(super) selects_parent: bool,
 }
 
 /// Subject, role, and department or the empty string.
@@ -167,11 +170,19 @@ impl Request {
         }
         let swarms = ["a.s", "b.s", "ab.s", "s"];
         let action = match dice.below(100) {
-            0..25 => Action::Create(dice.wish()),
-            25..43 => Action::Update(dice.wish()),
+            0..20 => Action::Create(dice.wish()),
+            20..25 => Action::Create(Wish {
+                selects_parent: true,
+                ..dice.wish()
+            }),
+            25..43 => Action::Update(Wish {
+                selects_parent: dice.below(5) == 0,
+                ..dice.wish()
+            }),
             43..58 => Action::Delete(dice.wish().id),
             58..66 => Action::Token(Wish {
                 parent: dice.agent(),
+                selects_parent: true,
                 ..dice.wish()
             }),
             66..70 => {
@@ -266,6 +277,7 @@ fn command(action: &Action) -> Command {
             let fields = EntryFields {
                 spiffe_path: true,
                 parent_path: true,
+                selectors: true,
                 dns_names: true,
                 federates_with: true,
                 jwt_svid_ttl: true,
@@ -328,11 +340,20 @@ fn command(action: &Action) -> Command {
 }
 
 fn entry(wish: &Wish) -> Entry {
+    // With its ID in the value, no entry is similar to another.
+    let of_parent = Selector {
+        kind: "spiffe_id".into(),
+        value: format!("{}{ROOT}{}", wish.id, wish.parent),
+    };
+    let only = match wish.selects_parent {
+        true => of_parent,
+        false => selector(&wish.id),
+    };
     Entry {
         id: wish.id.as_str().into(),
         spiffe_path: wish.path.into(),
         parent_path: wish.parent.as_str().into(),
-        selectors: vec![selector(&wish.id)].into(),
+        selectors: vec![only].into(),
         dns_names: wish.dns.map(String::from).into_iter().collect(),
         federates_with: wish.federates.then(|| PARTNER.into()).into_iter().collect(),
         jwt_svid_ttl: wish.ttl,

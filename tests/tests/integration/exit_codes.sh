@@ -74,11 +74,13 @@ host_name_as_id() {
     first
     at 1 department create pay
     at 1 invite admin pay -role editor -department pay | as editor login -invitation
-    as editor entry create -parentID "$S/pay/laptop" -spiffeID "$S/pay/later" -selector unix:uid:9
+    as editor entry create -parentID "$S/pay/laptop" -spiffeID "$S/pay/later" -selector "spiffe_id:$S/pay/laptop"
     at 1 invite host pay/host | chancery-agent join -dir host
     run_agent host
     eventually chancery-agent healthcheck -socketPath host/public/api.sock
-    refuses 'is the name of a host' as editor entry create -parentID "$S/pay/laptop" -spiffeID "$S/pay/host" -selector unix:uid:9
+    for selector in unix:uid:9 "spiffe_id:$S/pay/laptop"; do
+        refuses 'is the name of a host' as editor entry create -parentID "$S/pay/laptop" -spiffeID "$S/pay/host" -selector "$selector"
+    done
     refuses 'would receive this entry too' at 1 entry create -parentID "$S/pay/later" -spiffeID "$S/ops/admin" -selector unix:uid:0
 }
 

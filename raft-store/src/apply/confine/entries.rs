@@ -62,7 +62,9 @@ impl Confinement {
                 return Err(Breach::new(Rule::Size, &department.name, "", ENTRY_BYTES_MAX).into());
             }
             member.check_rights(txn, department, entry)?;
-            check_host_name(txn, department, entry)?;
+            if !self.is_for_token {
+                check_host_name(txn, department, entry)?;
+            }
         }
         if let Some(own) = self
             .own
@@ -92,6 +94,13 @@ impl Confinement {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Lets the command's entry have a host's name. It is the alias of a new join token, so the
+    /// [rules of host names](crate::model::NameHolders) apply instead.
+    pub(in crate::apply) fn for_token(&mut self) -> &mut Self {
+        self.is_for_token = true;
+        self
     }
 
     /// Takes room in the quotas for an entry that is about to be stored. `before` is its old version.
@@ -133,9 +142,13 @@ impl Confinement {
 /// Other teams and administrators register their workloads on a host by its name, also later.
 fn check_host_name(txn: &Txn<'_>, department: &Department, entry: &Entry) -> Verdict {
     let path = &entry.spiffe_path;
-    let is_known = |old: Entry| old.spiffe_path == *path && old.parent_path == entry.parent_path;
+    let is_known = |old: Entry| {
+        old.spiffe_path == *path
+            && old.parent_path == entry.parent_path
+            && (old.names_hosts() || !entry.names_hosts())
+    };
     if entry.parent_path.as_str() == path.as_str()
-        || entry.names_hosts()
+        || entry.parent_path == SERVER_PATH
         || !txn.is_upgraded()?
         || txn.entry(&entry.id)?.is_some_and(is_known)
     {

@@ -84,6 +84,8 @@ pub(super) struct Confinement {
     member: Option<Member>,
     /// Entries that may still be added, by department; the empty name stands for `own`.
     room: BTreeMap<String, usize>,
+    /// The command creates a join token, and its only entry is that token's alias.
+    is_for_token: bool,
 }
 
 /// A caller with roles.
