@@ -128,7 +128,7 @@ class Operations:
         if len(self.world.clusters) > 2:
             return self.op_host(rng)
         cluster, server = Cluster(self.world, f"team{self.round}"), self.world.machine("d")
-        invitation = self.persist(lambda: self.root.any().call("invite", "department", cluster.department))
+        invitation = self.persist(lambda: self.root.any().call("invite", "department", cluster.department, "-sharedTrustDomain"))
         self.persist(lambda: cluster.join(server, invitation))
         self.world.clusters.append(cluster)
         self.add_host(cluster)

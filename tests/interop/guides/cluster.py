@@ -51,7 +51,7 @@ def start_department(parent: Shell, name: str, config: str) -> Shell:
     """Enrols a department of one node. Returns a shell that reaches that node."""
     home = parent.folder / f"department-{name}"
     api, peer = free_ports(2)
-    parent.run(f"chancery department create {name}; chancery department enrol {name} -nodes 1 -write {home}.json")
+    parent.run(f"chancery department create {name}; chancery department enrol {name} -sharedTrustDomain -nodes 1 -write {home}.json")
     home.with_suffix(".toml").write_text(f"""
         trust_domain = "example.org"
         data_dir = "{home}"

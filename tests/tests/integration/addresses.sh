@@ -80,7 +80,7 @@ external() {
     advertise 1 "$inner" "$ONE"
     start 1
     at 1 department create bank
-    at 1 department enrol bank -write bank.json
+    at 1 department enrol bank -sharedTrustDomain -write bank.json
     grep "$ONE" bank.json
     at 1 invite department shop -sharedTrustDomain | set_up 2 join
     advertise 2 "$inner" "$TWO"

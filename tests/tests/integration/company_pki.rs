@@ -145,7 +145,7 @@ async fn certify_refuses_what_does_not_fit_and_keeps_a_spare() -> anyhow::Result
 
     company.refuses("chancery issuance mode intermediate", "path length")?;
     company.refuses(
-        "chancery department create shop; chancery department enrol shop",
+        "chancery department create shop; chancery department enrol shop -sharedTrustDomain",
         "path length",
     )?;
     company.refuses("chancery localauthority x509 prepare", "offline")?;

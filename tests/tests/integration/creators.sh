@@ -21,7 +21,7 @@ chain_of_guests() {
         as "$name" token generate -spiffeID "$S/token-of-$name"
         as "$name" cluster token
     done
-    as erin department enrol shop -write enrolment.json
+    as erin department enrol shop -sharedTrustDomain -write enrolment.json
     at 1 invite host unrelated >unrelated.invitation
     [ "$(at 1 invite list | grep -cE 'carol|dave|erin')" = 10 ]
 }

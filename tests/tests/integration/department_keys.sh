@@ -5,10 +5,9 @@ set -u
 # shellcheck source=tests/tests/integration/scenario.sh
 . "$(dirname "$0")/scenario.sh"
 
-department() { # the name, its flags
+department() { # the name, its kind
     first
-    at 1 department create "$@"
-    at 1 invite department "$1" | set_up 2 join
+    at 1 invite department "$1" "${2:--sharedTrustDomain}" | set_up 2 join
     start 2
 }
 jwt_key() { at 2 localauthority jwt show | awk '/Authority ID/ && !found++ { print $3 }'; }
@@ -64,7 +63,7 @@ other_enrolment() {
     eventually prints shop at 2 department list
     at 1 department create pay
     at 2 invite server | set_up 3 join
-    at 1 department enrol pay -write - >"$(sed -n 's/^enrolment_file = "\(.*\)"/\1/p' 3/chancery.toml)"
+    at 1 department enrol pay -sharedTrustDomain -write - >"$(sed -n 's/^enrolment_file = "\(.*\)"/\1/p' 3/chancery.toml)"
     launch 3
     eventually prints 'enrolment of department pay, but this cluster stays in department shop' at 3 cluster status -output json
     lacks department:pay at 1 host list
@@ -77,7 +76,7 @@ replaced_enrolment() {
     at 1 department create pay
     file=$(sed -n 's/^enrolment_file = "\(.*\)"/\1/p' 2/chancery.toml)
     cp "$file" shop.json
-    at 1 department enrol pay -write - >"$file"
+    at 1 department enrol pay -sharedTrustDomain -write - >"$file"
     eventually prints 'enrolment of department pay, but this cluster stays in department shop' at 2 cluster status -output json
     grep -q enrolment_ignored out
     lacks department:pay at 1 host list

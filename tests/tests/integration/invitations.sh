@@ -69,6 +69,8 @@ guards() {
     at 1 invite department lab -isolated >/dev/null
     prints 'lab.example.org .isolated' at 1 department show lab
     refuses 'exists and is isolated' at 1 invite department lab -sharedTrustDomain
+    at 1 department create shop
+    refuses 'add -sharedTrustDomain' at 1 invite department shop
 
     # The department's server has a certificate of the same root, with the same SPIFFE ID.
     at 1 invite department shop -sharedTrustDomain | set_up 2 join
@@ -81,7 +83,7 @@ guards() {
     at 1 invite admin bob -role editor -department shop -for 2h >for-bob
     prints 'invited:bob for 2' as bob login -invitation <for-bob
     refuses 'used up' as eve login -invitation <for-bob
-    for words in server 'admin eve -department shop' 'department shop' 'host elsewhere'; do
+    for words in server 'admin eve -department shop' 'department shop -sharedTrustDomain' 'host elsewhere'; do
         read -ra words <<<"$words"
         refuses PermissionDenied as bob invite "${words[@]}"
     done

@@ -19,7 +19,7 @@ files() {
     start 1
     eventually at 1 department create shop
     for format in pretty json; do
-        writes at 1 department enrol shop -write - -o "$format"
+        writes at 1 department enrol shop -sharedTrustDomain -write - -o "$format"
         grep nodes text
         printf '%s\n' 'trust_domain = "example.org"' 'data_dir = "shop"' "api.address = '127.0.0.1:$((PORT + 6))'" "api.admin_socket = '$PWD/socket'" \
             'keys.backend = "memory"' 'upstream.enrolment_file = "file"' >shop.toml

@@ -120,7 +120,7 @@ unused_tokens() {
     at 1 department create shop
     token=$(at 1 token generate -spiffeID "$S/db" | awk '{ print $2 }')
     at 1 cluster token >node-token
-    at 1 department enrol shop -write enrolment.json
+    at 1 department enrol shop -sharedTrustDomain -write enrolment.json
     for list in 'entry show' 'entry list' 'invite list' 'host list' 'audit search'; do
         # shellcheck disable=SC2086
         lacks "$token" at 1 $list

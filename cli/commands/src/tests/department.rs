@@ -243,6 +243,40 @@ fn invite_department_that_is_new_asks_for_its_kind() {
 }
 
 #[test]
+fn first_cluster_of_a_department_that_is_not_isolated_needs_consent() {
+    let (mut attached, mut isolated) = (payments(), payments());
+    attached.usage.get_or_insert_default().clusters = vec![Default::default()];
+    isolated.trust_domain = "pay.test".into();
+    for (line, method) in [
+        ("department enrol payments -write -", ENROL),
+        (
+            "invite department payments",
+            "/chancery.invite.v1.Invitations/CreateInvitation",
+        ),
+    ] {
+        let server = |department: &Department| {
+            let reached = Answer::refusal(method, 9, "reached the server");
+            FakeServer::start([Answer::ok(GET, department), reached])
+        };
+        for (department, flag, expected) in [
+            (&payments(), "", "add -sharedTrustDomain"),
+            (&payments(), " -isolated", "cannot change"),
+            (&payments(), " -sharedTrustDomain", "reached the server"),
+            (&attached, "", "reached the server"),
+            (&isolated, "", "reached the server"),
+        ] {
+            let said = server(department).run(&format!("{line}{flag}")).err;
+            assert!(said.contains(expected), "{line}{flag}: {said}");
+        }
+        let asks = FakeServer::start([Answer::ok(GET, &payments())]);
+        let said = at_terminal(&asks, line, "\n", false);
+        assert!(said.contains("add -sharedTrustDomain"), "{said}");
+        let said = at_terminal(&server(&payments()), line, "shared\n", false);
+        assert!(said.contains("reached the server"), "{said}");
+    }
+}
+
+#[test]
 fn department_enrol_writes_a_private_file_and_prints_no_token() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("pay.json");
@@ -253,12 +287,15 @@ fn department_enrol_writes_a_private_file_and_prints_no_token() {
         expires_at: 1,
     };
     let server = FakeServer::start([
+        Answer::ok(GET, &payments()),
         Answer::refusal(ENROL, 5, "not found"),
+        Answer::ok(GET, &payments()),
         Answer::ok(ENROL, &enrolment),
+        Answer::ok(GET, &payments()),
         Answer::ok(ENROL, &enrolment),
     ]);
     let line = format!(
-        "department enrol payments -nodes 5 -ttl 2h -parentAddress a:1 -write {}",
+        "department enrol payments -sharedTrustDomain -nodes 5 -ttl 2h -parentAddress a:1 -write {}",
         path.display()
     );
 
@@ -275,7 +312,7 @@ fn department_enrol_writes_a_private_file_and_prints_no_token() {
     assert!(!(page + &json).contains("s3cr3t"));
     assert_eq!(std::fs::read(&path).unwrap(), b"s3cr3t");
     assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600);
-    let sent: EnrolDepartmentRequest = server.request(1);
+    let sent: EnrolDepartmentRequest = server.request(3);
     assert_eq!(
         (sent.nodes, sent.ttl, sent.servers),
         (5, 7_200, vec!["a:1".into()])

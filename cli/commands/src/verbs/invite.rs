@@ -4,20 +4,18 @@ use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::pages::Pages;
 use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
-use chancery_admin_client::{estate, input, text};
+use chancery_admin_client::text;
 use chancery_api::chancery::cluster::v1::StatusRequest;
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
+use chancery_api::chancery::department::v1::ListDepartmentsRequest;
 use chancery_api::chancery::department::v1::departments_client::DepartmentsClient;
-use chancery_api::chancery::department::v1::{
-    CreateDepartmentRequest, Department, ListDepartmentsRequest,
-};
 use chancery_api::chancery::invite::v1 as api;
 use chancery_api::chancery::invite::v1::invitations_client::InvitationsClient;
 use chancery_base::printable;
 use chancery_config::HostPort;
 use clap::{Args, Subcommand};
 
-use super::department::isolated_trust_domain;
+use super::department::DepartmentKind;
 use crate::flags::seconds;
 use crate::view::{Named, View};
 
@@ -62,7 +60,8 @@ pub(crate) enum Verb {
     #[command(after_help = "Examples:\n  \
         chancery invite department payments -isolated\n  \
         chancery invite department shop -sharedTrustDomain\n\n\
-        A new department needs one of these two flags. On a terminal, the command asks instead.")]
+        A new department needs one of these two flags. One that is not isolated needs -sharedTrustDomain until it has a cluster. On a \
+        terminal, the command asks instead.")]
     Department {
         /// Name of the department
         #[arg(value_name = "NAME")]
@@ -131,17 +130,6 @@ pub(crate) struct New {
     address: Vec<HostPort>,
     #[command(flatten)]
     common: Common,
-}
-
-/// The choice for a department with servers of its own.
-#[derive(Debug, Args)]
-pub(crate) struct DepartmentKind {
-    /// The department has a trust domain and a root CA of its own, so its keys cannot sign other teams' IDs
-    #[arg(long)]
-    isolated: bool,
-    /// The department has a prefix in this trust domain, and a CA that can sign any ID of the trust domain
-    #[arg(long = "sharedTrustDomain", conflicts_with = "isolated")]
-    shared_trust_domain: bool,
 }
 
 /// What the command checks or completes before it creates an invitation.
@@ -351,76 +339,6 @@ async fn own_department(session: &mut Session<'_, '_>) -> Result<Option<String>,
         .call(client.list_departments(request(ListDepartmentsRequest {})))
         .await?;
     Ok(list.own.map(|own| own.name))
-}
-
-impl DepartmentKind {
-    /// Creates the department if it is missing, or checks that it is of the kind that the flags name.
-    async fn ensure_department(
-        &self,
-        session: &mut Session<'_, '_>,
-        name: &str,
-    ) -> Result<(), CliError> {
-        match estate::department(session, name).await {
-            Err(CliError::Refused(status)) if status.code() == tonic::Code::NotFound => {}
-            found => return self.check(&found?),
-        }
-        let trust_domain = match self.choose_isolation(session, name)? {
-            true => isolated_trust_domain(session, name).await?,
-            false => String::new(),
-        };
-        let department = Some(Department {
-            name: name.into(),
-            trust_domain,
-            ..Default::default()
-        });
-        let mut client = DepartmentsClient::new(session.channel().await?);
-        session
-            .call(client.create_department(request(CreateDepartmentRequest { department })))
-            .await?;
-        session.err(&format!(
-            "Created the department {name}; see `chancery department show {name}`.\n"
-        ))
-    }
-
-    fn check(&self, existing: &Department) -> Result<(), CliError> {
-        let (is, flag) = match existing.trust_domain.is_empty() {
-            true if self.isolated => ("shares this trust domain", "-isolated"),
-            false if self.shared_trust_domain => ("is isolated", "-sharedTrustDomain"),
-            _ => return Ok(()),
-        };
-        Err(CliError::Message(format!(
-            "department {} exists and {is}, which cannot change; leave out {flag}, or choose another name",
-            printable(&existing.name)
-        )))
-    }
-
-    /// Neither kind is right for everybody, and the choice cannot be changed. So there is no default.
-    fn choose_isolation(
-        &self,
-        session: &mut Session<'_, '_>,
-        name: &str,
-    ) -> Result<bool, CliError> {
-        if self.isolated || self.shared_trust_domain {
-            return Ok(self.isolated);
-        }
-        if session.stderr_is_terminal() {
-            let question = format!(
-                "The department {name} is new. Choose its kind, which cannot change later:\n  \
-                 isolated  It has a trust domain of its own. Entries must federate with it to trust its workloads.\n  \
-                 shared    It has a prefix in this trust domain. Its CA can sign the IDs of all other teams too.\n\
-                 Type isolated or shared:"
-            );
-            match input::ask(&question, session.host())?.as_str() {
-                "isolated" => return Ok(true),
-                "shared" => return Ok(false),
-                _ => {}
-            }
-        }
-        Err(CliError::Message(format!(
-            "department {name} does not exist; add -isolated to give it a trust domain of its own, or \
-             -sharedTrustDomain to give it a CA that can sign any ID of this trust domain"
-        )))
-    }
 }
 
 pub(super) async fn all_pages(

@@ -130,7 +130,8 @@ fn department(root: &Cluster, name: &str, flags: &[&str]) -> anyhow::Result<Clus
     let (node, file) = (&root.nodes()[0], root.dir().join(format!("{name}.json")));
     root.json(node, &[&["department", "create", name], flags].concat())?;
     let path = file.display().to_string();
-    let enrolled = root.json(node, &["department", "enrol", name, "-write", &path])?;
+    let kind = flags.first().unwrap_or(&"-sharedTrustDomain");
+    let enrolled = root.json(node, &["department", "enrol", name, kind, "-write", &path])?;
     Cluster::start(&Options {
         nodes: 1,
         keys: "memory",

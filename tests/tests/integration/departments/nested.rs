@@ -38,8 +38,12 @@ async fn department(
 ) -> anyhow::Result<Cluster> {
     parent.ok(&format!("department create {name} {flags}"))?;
     let file = parent.dir().join(format!("{name}.json"));
+    let kind = match flags.contains("-isolated") {
+        true => "-isolated",
+        false => "-sharedTrustDomain",
+    };
     let enrolled = parent.value(&format!(
-        "department enrol {name} -write {}",
+        "department enrol {name} {kind} -write {}",
         file.display()
     ))?;
     let cluster = Cluster::start(&Options {

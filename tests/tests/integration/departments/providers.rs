@@ -126,7 +126,10 @@ async fn estate(provider: &Provider, config: &str) -> anyhow::Result<(Cluster, C
     let root = start(&provider.config("thin"))?;
     let file = root.dir().join("a.json");
     root.ok("department create a")?;
-    root.ok(&format!("department enrol a -write {}", file.display()))?;
+    root.ok(&format!(
+        "department enrol a -sharedTrustDomain -write {}",
+        file.display()
+    ))?;
     let nested = start(&format!("[upstream]\nenrolment_file = {file:?}\n{config}"))?;
     let laptop = Laptop::new(&root)?;
     laptop.ok("login -device")?;

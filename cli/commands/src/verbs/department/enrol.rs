@@ -15,14 +15,15 @@ use chancery_config::HostPort;
 use clap::Args;
 use serde_json::{Map, json};
 
-use super::client;
+use super::{DepartmentKind, client, get};
 use crate::flags::seconds;
 
 /// `department enrol`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
-    chancery department enrol payments\n  \
-    chancery department enrol payments -nodes 5 -ttl 2h -parentAddress root.example.org:8081 -write payments.json")]
+    chancery department enrol shop -sharedTrustDomain\n  \
+    chancery department enrol payments -nodes 5 -ttl 2h -parentAddress root.example.org:8081 -write payments.json\n\n\
+    A department that is not isolated needs -sharedTrustDomain until it has a cluster. On a terminal, the command asks instead.")]
 pub(crate) struct Enrol {
     /// Name of the department
     #[arg(value_name = "NAME")]
@@ -41,6 +42,8 @@ pub(crate) struct Enrol {
     /// A new cluster that attaches with this file replaces the department's present one, which is retired then
     #[arg(long, conflicts_with = "member")]
     replaces: bool,
+    #[command(flatten)]
+    kind: DepartmentKind,
     /// Lifetime of the token; by default 24h
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<u32>,
@@ -94,6 +97,8 @@ impl Enrol {
         }
         // The server returns the token only once, so the file is created first.
         let part = is_file.then(|| Part::create(&path)).transpose()?;
+        let department = get(session, &self.name).await?;
+        self.kind.confirm(session, &department)?;
         let mut client = client(session).await?;
         let mut enrolment = session
             .call(client.enrol_department(request(message)))

@@ -247,7 +247,7 @@ fn without_scheme(trust_domain: &str) -> String {
 }
 
 /// The default trust domain of an isolated department.
-pub(crate) async fn isolated_trust_domain(
+pub(super) async fn isolated_trust_domain(
     session: &mut Session<'_, '_>,
     name: &str,
 ) -> Result<String, CliError> {

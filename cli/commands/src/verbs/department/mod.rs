@@ -1,6 +1,7 @@
 //! `department`: parts of the estate that teams manage themselves.
 
 mod enrol;
+mod kind;
 mod limits;
 mod pretty;
 
@@ -16,7 +17,7 @@ use chancery_api::chancery::department::v1::{
 use chancery_base::printable;
 use clap::{Args, Subcommand};
 
-pub(super) use self::limits::isolated_trust_domain;
+pub(super) use self::kind::DepartmentKind;
 
 /// The name that stands for all trust domains of the estate, wherever one can federate.
 pub(crate) const ESTATE: &str = "estate.invalid";

@@ -16,7 +16,7 @@ async fn new_downstream_ca_namesake_of_a_department_at_the_root_is_refused() -> 
     let shop = department(&root, "shop", "-allowDownstream", 1).await?;
     shop.ok("department create lab -prefix /shop/lab")?;
     shop.ok(&format!(
-        "department enrol lab -write {}",
+        "department enrol lab -sharedTrustDomain -write {}",
         shop.dir().join("lab.json").display()
     ))?;
     let channel = channel_as(&root, "-spiffeID @/chancery/departments/lab", &shop).await?;

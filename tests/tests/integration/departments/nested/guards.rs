@@ -9,7 +9,10 @@ async fn own_cluster_has_lesser_roles_and_adds_cas_only_with_permission() -> any
     let file = root.dir().join("a.json");
     root.ok("department create a")?;
     root.says(
-        &format!("department enrol a -write {}", file.display()),
+        &format!(
+            "department enrol a -sharedTrustDomain -write {}",
+            file.display()
+        ),
         "may know no valid root",
     )?;
     // What the state has of the tokens does not work as one.
@@ -59,7 +62,10 @@ async fn own_cluster_has_lesser_roles_and_adds_cas_only_with_permission() -> any
     }
 
     a.ok("department create sub")?;
-    let enrol = format!("department enrol sub -write {}/sub.json", a.dir().display());
+    let enrol = format!(
+        "department enrol sub -sharedTrustDomain -write {}/sub.json",
+        a.dir().display()
+    );
     let entry = |verb| {
         format!(
             "entry {verb} -entryID ca -downstream -spiffeID @/a/ca -selector a:b -parentID @/a/server"

@@ -37,7 +37,8 @@ async fn replaced_member_without_a_voucher_serves_agents_only_after_admission() 
     let file = root.dir().join("shop.json");
     let enrol = format!("department enrol shop -write {}", file.display());
     root.ok("department create shop")?;
-    root.ok(&enrol)?;
+    root.refused(&enrol, "add -sharedTrustDomain")?;
+    root.ok(&format!("{enrol} -sharedTrustDomain"))?;
     let mut shop = Cluster::start(&Options {
         nodes: 3,
         keys: "disk",
