@@ -29,6 +29,15 @@ federation() {
     eventually lacks other.org fetch
     grep "$S/partner" out
     refuses 'not found' at 1 federation delete -id spiffe://other.org -output json
+
+    at 1 bundle show | at 1 bundle set -id spiffe://other.org
+    echo "{set: partners, federations: [{trust_domain: other.org, bundle_endpoint_url: 'https://127.0.0.1:$PORT', bundle_endpoint_profile: https_web}]}" >set.yaml
+    at 1 apply set.yaml -yes
+    stop 1
+    printf '[[federation.federates_with]]\ntrust_domain = "other.org"\nbundle_endpoint_url = "https://127.0.0.1:%s"\nbundle_endpoint_profile = "https_web"\n' "$PORT" >>1/chancery.toml
+    start 1
+    refuses 'also names other.org' at 1 apply -pruneSet partners -yes
+    prints other.org at 1 bundle list
 }
 
 nothing_changed() {

@@ -326,6 +326,32 @@ async fn registrar_follows_pods_and_changes_only_its_own_entries() -> anyhow::Re
     )
 }
 
+/// Only the leader knows the resources, and a set's relationship overrides theirs.
+async fn no_node_prunes_a_declared_partner(
+    api: &ApiServer,
+    cluster: &Cluster,
+) -> anyhow::Result<()> {
+    let first = &cluster.nodes()[0];
+    let url = format!("https://{}", first.api);
+    let spec = json!({"trustDomain": "b.test", "bundleEndpointURL": url, "bundleEndpointProfile": {"type": "https_web"}});
+    let resource = json!({"metadata": {"name": "b"}, "spec": spec});
+    api.send("clusterfederatedtrustdomains", "ADDED", resource);
+    until_output((cluster, first), "federation list -status", "b.test", true).await?;
+
+    let partner = json!({"trust_domain": "b.test", "bundle_endpoint_url": url, "bundle_endpoint_profile": "https_web"});
+    let file = cluster.dir().join("set.json");
+    std::fs::write(
+        &file,
+        json!({"set": "b", "federations": [partner]}).to_string(),
+    )?;
+    cluster.json(first, &["apply", &file.display().to_string(), "-yes"])?;
+    for node in cluster.nodes() {
+        let said = text(&cluster.cli(node, &["apply", "-pruneSet", "b", "-yes"])?);
+        ensure!(said.contains("also names b.test"), "{said}");
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registrar_of_new_leader_keeps_entries_until_it_has_listed_all_pods() -> anyhow::Result<()>
 {
@@ -334,6 +360,7 @@ async fn registrar_of_new_leader_keeps_entries_until_it_has_listed_all_pods() ->
     api.send("pods", "ADDED", pod(&api, "gone"));
     let cluster = start(3, &registrar(&api, "a"))?;
     let before = until_entries(&cluster.nodes()[0], &["/gone:", "/valid:"]).await?;
+    no_node_prunes_a_declared_partner(&api, &cluster).await?;
 
     api.state.send_modify(|state| state.failing = "pods");
     let leader = cluster.leader(&cluster.nodes()[0]).await?;

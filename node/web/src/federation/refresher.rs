@@ -542,6 +542,11 @@ impl Federation {
     pub(super) fn own_status(&self) -> api::GetStatusResponse {
         let now = self.0.clock.boottime();
         let now_ms = self.0.clock.now_unix_ms();
+        let declared: BTreeSet<_> = lock(&self.0.declared)
+            .values()
+            .flatten()
+            .map(|relationship| relationship.trust_domain.to_string())
+            .collect();
         let progress = lock(&self.0.progress);
         let status = |(name, source): (String, Source)| {
             let known = progress.get(&name);
@@ -551,6 +556,7 @@ impl Federation {
             api::RelationshipStatus {
                 relationship: Some(source.relationship.message()),
                 configured: source.configured,
+                declared: declared.contains(&name),
                 last_success: known.map_or(0, |known| known.last_success),
                 next_attempt: now_ms.saturating_add(wait_ms).div_euclid(1_000),
                 error: known.and_then(|k| k.error.clone()).unwrap_or_default(),

@@ -1,5 +1,6 @@
 //! Turns changes into one command, and checks or proposes it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chancery_admission::authz::{Permit, Role};
@@ -32,7 +33,7 @@ impl Call<'_> {
         permit: &Permit,
         request: &api::ChangesRequest,
     ) -> Result<Vec<api::Problem>, Status> {
-        let (command, mut problems) = self.command(permit, request)?;
+        let (command, mut problems) = self.command(permit, request).await?;
         if !problems.is_empty() {
             problems.truncate(SetOutcome::REFUSED_MAX);
             return Ok(problems);
@@ -62,7 +63,7 @@ impl Call<'_> {
         let (service, actor) = (self.service, permit.actor());
         // Defaults depend on the earlier changes, which another node may have received.
         service.state.ensure_latest().await?;
-        let (command, problems) = self.command(permit, request)?;
+        let (command, problems) = self.command(permit, request).await?;
         if let Some(problem) = problems.first() {
             let number = problem.position + 1;
             return Err(Status::invalid_argument(format!(
@@ -96,7 +97,7 @@ impl Call<'_> {
     }
 
     /// The command, which is incomplete if there are problems.
-    fn command(
+    async fn command(
         &self,
         permit: &Permit,
         request: &api::ChangesRequest,
@@ -149,7 +150,43 @@ impl Call<'_> {
             revision: request.revision,
             changes,
         };
+        if problems.is_empty() {
+            problems = self.partners_in_use(&command).await?;
+        }
         Ok((command, problems))
+    }
+
+    /// Deleting a relationship also deletes its bundle, which another relationship with that partner may still need.
+    async fn partners_in_use(&self, command: &ApplySet) -> Result<Vec<api::Problem>, Status> {
+        let deleted: Vec<_> = (0..)
+            .zip(objects(command))
+            .filter(|(_, change)| matches!(change, (SetAction::Delete, SetObject::Relationship(_))))
+            .map(|(position, (_, object))| (position, object.name()))
+            .collect();
+        // `apply` refuses all other callers.
+        if deleted.is_empty() || !self.sight.is_administrator() {
+            return Ok(Vec::new());
+        }
+        let all = self.service.federation.status().await?.relationships;
+        let in_use: BTreeSet<_> = all
+            .into_iter()
+            .filter(|status| status.configured || status.declared)
+            .filter_map(|status| Some(status.relationship?.trust_domain))
+            .collect();
+        let refused = deleted
+            .into_iter()
+            .filter(|(_, name)| in_use.contains(name));
+        let explain = |(position, name)| {
+            let text = format!(
+                "the servers' configuration or a ClusterFederatedTrustDomain also names {name}; remove it there to end \
+                 the trust, or keep the trust with `chancery federation delete -id spiffe://{name} -keepBundle`"
+            );
+            api::Problem {
+                position,
+                ..problem("trust_domain", text)
+            }
+        };
+        Ok(refused.map(explain).collect())
     }
 
     fn change(
