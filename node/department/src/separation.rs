@@ -40,8 +40,7 @@ pub fn check_entry(
 ) -> Result<(), String> {
     let (departments, path) = (directory.departments(), &wanted.spiffe_path);
     let stored = stored.filter(|old| old.spiffe_path == *path);
-    let department = planned.iter().find(|department| department.contains(path));
-    let department = department.or_else(|| departments.of_path(path));
+    let department = department_of(directory, planned, path);
     if stored.is_none() {
         let mut all = department.into_iter().chain(departments.own());
         all.try_for_each(|department| department.check_namespaces(path))
@@ -62,6 +61,32 @@ pub fn check_entry(
         Some(department) => check_entries_below(directory, department, wanted),
         None => Ok(()),
     }
+}
+
+/// Checks the prefix of a new swarm. `planned` are departments that change together with it.
+///
+/// # Errors
+/// Its IDs would name another team's namespace.
+pub fn check_swarm(
+    directory: &Directory,
+    planned: &[Arc<Department>],
+    prefix: &str,
+) -> Result<(), String> {
+    department_of(directory, planned, prefix)
+        .into_iter()
+        .chain(directory.departments().own())
+        .try_for_each(|department| department.check_namespaces_below(prefix))
+        .map_err(|breach| breach.to_string())
+}
+
+/// The department of a path, as it is to be.
+fn department_of<'a>(
+    directory: &'a Directory,
+    planned: &'a [Arc<Department>],
+    path: &str,
+) -> Option<&'a Arc<Department>> {
+    let department = planned.iter().find(|department| department.contains(path));
+    department.or_else(|| directory.departments().of_path(path))
 }
 
 /// Editors may have given the parent's ID to workloads, whose hosts then receive the entry too.

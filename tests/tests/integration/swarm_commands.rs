@@ -120,6 +120,12 @@ fn swarm_verbs_lead_from_create_to_delete() -> anyhow::Result<()> {
         ensure!(keys.contains(Unverified::parse(&read(folder, kind)?)?.kid()));
     }
 
+    let mistyped = format!(
+        "swarm revoke research -agent {}",
+        parent.replace("/one/", "/on/")
+    );
+    server.fails(&mistyped, "add -unknown")?;
+    server.run(&format!("{mistyped} -unknown"))?;
     let revoked = server.run(&format!(
         "swarm revoke research -agent {parent} -reason test"
     ))?;

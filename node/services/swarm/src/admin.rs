@@ -8,6 +8,7 @@ use chancery_api::chancery::swarm::v1::swarms_server::Swarms;
 use chancery_cluster::state_handle::Freshness;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_common_services::{notice, sight, status};
+use chancery_department::separation;
 use chancery_department::sight::Sight;
 use chancery_grpc_service::grpc_service;
 use chancery_identity::swarm::is_within;
@@ -151,6 +152,10 @@ impl Swarms for SwarmsService {
         let draft = record(self, template)?;
         if sight.has_path(&draft.prefix) {
             self.check_entries(&draft).await?;
+            if sight.is_administrator() {
+                separation::check_swarm(&self.state.local(), &[], &draft.prefix)
+                    .map_err(Status::failed_precondition)?;
+            }
             if !sight.is_whole() {
                 let now = self.state.earlier_clock();
                 revoke::check_department(&self.state.local(), &draft.prefix, now)?;

@@ -114,7 +114,17 @@ async fn id_with_another_teams_namespace_is_refused_or_reported() -> anyhow::Res
     editor.refused(&format!("entry create {flags} -force"), why)?;
     editor.refused("swarm create a.bots -prefix /a/ns/prod -minter @/a/m", why)?;
     cluster.refused(&format!("entry create {flags}"), why)?;
+    cluster.refused("swarm create bots -prefix /a/ns/prod", why)?;
+    let file = cluster.dir().join("bots.yaml");
+    std::fs::write(
+        &file,
+        "set: bots\nswarms: [{name: bots, prefix: /a/ns/prod/bots}]",
+    )?;
+    let apply = format!("apply {} -yes", file.display());
+    cluster.refused(&apply, why)?;
     cluster.ok("department update a -allowNamespace prod")?;
+    cluster.ok(&apply)?;
+    cluster.ok("swarm delete bots -yes")?;
     editor.ok(&format!("entry create {flags}"))?;
 
     cluster.ok("department update a -allowNamespace test")?;

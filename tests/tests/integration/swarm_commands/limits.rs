@@ -92,8 +92,10 @@ fn swarm_unrevoke_lets_agents_renew_and_is_audited() -> anyhow::Result<()> {
         "no revocation of its own",
     )?;
     server.fails("swarm unrevoke -id spiffe://other.org/a", "InvalidArgument")?;
-    let withdrawn = server.json("swarm unrevoke research -task t -reason mistake")?;
-    ensure!(withdrawn["still_covered_by"]["id"] == ROOT, "{withdrawn}");
+    server.fails(
+        "swarm unrevoke research -task t -reason mistake",
+        &format!("the revocation of {ROOT} covers it"),
+    )?;
     server.fails("swarm unrevoke research -all", "add -yes")?;
     server.fails(&renew, "revoked")?;
     server.run("swarm unrevoke research -all -yes")?;

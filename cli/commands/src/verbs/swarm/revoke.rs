@@ -8,9 +8,11 @@ use chancery_admin_client::output;
 use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
 use chancery_api::chancery::swarm::v1::{
-    DeleteSwarmRequest, ListIdentitiesRequest, ListSwarmsRequest, RevokeRequest, RevokeResponse,
+    DeleteSwarmRequest, ListIdentitiesRequest, ListSwarmsRequest, LiveIdentity, RevokeRequest,
+    RevokeResponse,
 };
 use chancery_base::printable;
+use chancery_identity::swarm::is_within;
 use clap::{ArgGroup, Args};
 
 use super::identities::Identities;
@@ -51,7 +53,7 @@ pub(crate) struct Revoke {
     /// With -all: revokes the swarm; without -yes the command only prints what it would do
     #[arg(long)]
     yes: bool,
-    /// Succeeds even if the task or user has no live AI agent
+    /// Succeeds even if no live AI agent matches
     #[arg(long)]
     unknown: bool,
     /// Reason for the audit log
@@ -101,9 +103,18 @@ impl Revoke {
             false => String::new(),
         };
         print(session, &revoked, &done)?;
-        match &self.task {
-            Some(task) if !self.unknown && revoked.unreachable_nodes.is_empty() => {
-                self.fail_if_empty(session, &mut client, task).await
+        if self.unknown || !revoked.unreachable_nodes.is_empty() {
+            return Ok(());
+        }
+        match (&self.task, &self.agent) {
+            (Some(task), _) => self.fail_if_empty(session, &mut client, task).await,
+            // A last segment has been looked up already.
+            (_, Some(id)) if id.contains('/') => {
+                let is_below = |identity: &LiveIdentity| is_within(&identity.spiffe_id, id);
+                match lists(session, self.name.get(), is_below).await {
+                    true => Ok(()),
+                    false => Err(nobody(&format!("agent {id:?}"))),
+                }
             }
             _ => Ok(()),
         }
@@ -115,9 +126,10 @@ impl Revoke {
         let (mut result, mut missed) = (Ok(()), Vec::new());
         let (named, others) = self.swarms_of_users(session, &mut client).await?;
         let (mut is_found, mut is_listed) = (false, false);
+        let is_users = |identity: &LiveIdentity| identity.user == user;
         for swarm in named.iter().chain(&others).cloned() {
             // A swarm whose provider was removed may still have agents of the user.
-            if others.contains(&swarm) && !lists_user(session, swarm.clone(), user).await {
+            if others.contains(&swarm) && !lists(session, swarm.clone(), is_users).await {
                 continue;
             }
             is_found = true;
@@ -151,7 +163,7 @@ impl Revoke {
                 printable(&swarm)
             );
             print_as(session, &revoked, done)?;
-            match lists_user(session, swarm.clone(), user).await {
+            match lists(session, swarm.clone(), is_users).await {
                 true => is_listed = true,
                 false => missed.push(swarm),
             }
@@ -255,8 +267,12 @@ fn nobody(whom: &str) -> CliError {
     ))
 }
 
-/// Whether a node lists an identity of this user. The revocation has succeeded, even if the call fails.
-async fn lists_user(session: &mut Session<'_, '_>, swarm: String, user: &str) -> bool {
+/// Whether a node lists such an identity. The revocation has succeeded, even if the call fails.
+async fn lists(
+    session: &mut Session<'_, '_>,
+    swarm: String,
+    matches: impl Fn(&LiveIdentity) -> bool,
+) -> bool {
     let (name, mut identities) = (
         Name {
             argument: Some(swarm),
@@ -265,9 +281,7 @@ async fn lists_user(session: &mut Session<'_, '_>, swarm: String, user: &str) ->
         Identities::default(),
     );
     identities.add_listed(session, &name, None).await.is_err()
-        || identities
-            .members()
-            .any(|member| member.identity.user == user)
+        || identities.members().any(|member| matches(&member.identity))
 }
 
 /// The SPIFFE ID of `-agent`; empty without the flag.

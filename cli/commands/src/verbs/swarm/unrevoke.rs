@@ -19,7 +19,7 @@ use super::{Name, client, pretty};
     chancery swarm unrevoke research -all -yes\n  \
     chancery swarm unrevoke -id spiffe://example.org/swarm/deleted\n\n\
     Credentials that have not expired are valid again, and their agents can renew them. Other revocations above or \
-    below this one stay in force."
+    below this one stay in force. The command fails if one above it still covers the target."
 )]
 pub(crate) struct Unrevoke {
     #[command(flatten)]
@@ -73,10 +73,11 @@ impl Unrevoke {
         let Some(other) = &withdrawn.still_covered_by else {
             return Ok(());
         };
-        session.err(&format!(
-            "warning: the revocation of {} still covers it until {}\n",
-            printable(&other.id),
+        let id = printable(&other.id);
+        Err(CliError::Message(format!(
+            "it is still revoked until {}, because the revocation of {id} covers it. To withdraw that one too, run \
+             `chancery swarm unrevoke -id {id}`",
             pretty::moment(other.until, session.now_unix_s())
-        ))
+        )))
     }
 }

@@ -255,6 +255,10 @@ fn check_separation(
             separation::check_entry(directory, planned, wanted, stored)
                 .map_err(|why| problem("spiffe_id", why))
         }
+        SetObject::Swarm(wanted) if stored.is_none() => {
+            separation::check_swarm(directory, planned, &wanted.prefix)
+                .map_err(|why| problem("prefix", why))
+        }
         _ => Ok(()),
     }
 }
