@@ -61,6 +61,10 @@ pub(crate) fn judge(
             flags.and_then(|()| check(directory, cluster, entry, created)),
         ),
         verdict(separation, check_other_teams(directory, entry)),
+        verdict(
+            Enforcement::NewResources,
+            check_id(directory, settings, entry),
+        ),
     ];
     verdicts
         .into_iter()
@@ -77,6 +81,20 @@ pub(crate) fn check_privileged(settings: &Settings, entry: &Entry) -> Result<(),
     let path = entry.spiffe_path.as_str();
     match (entry.admin || entry.downstream) && !settings.privileged_paths.contains(path) {
         true => Err(Breach::new(Rule::ResourceFlag, "", path, "")),
+        false => Ok(()),
+    }
+}
+
+/// Checks that the configuration lists an ID that has such rights by another entry or by `admin_ids`. Rights belong
+/// to the ID, so this entry's workloads would have them too.
+fn check_id(directory: &Directory, settings: &Settings, entry: &Entry) -> Result<(), Breach> {
+    let path = entry.spiffe_path.as_str();
+    if settings.privileged_paths.contains(path) {
+        return Ok(());
+    }
+    let by_others = IdRights::of(directory, path).flags_by(|other| other.id != entry.id);
+    match by_others.any() || settings.admin_paths.contains(path) {
+        true => Err(Breach::new(Rule::ResourceId, "", path, "")),
         false => Ok(()),
     }
 }
@@ -234,7 +252,7 @@ fn below<'a>(directory: &'a Directory, entry: &'a Entry) -> Vec<&'a Entry> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use chancery_identity::id::TrustDomain;
+    use chancery_identity::id::{SpiffeId, TrustDomain};
     use chancery_raft_store::model::{Department, Selector};
     use chancery_raft_store::view::Table;
     use prost::Message as _;
@@ -298,6 +316,13 @@ mod tests {
         };
         let (foreign, mesh) = (entry("/other", "ns:a"), with("/a/ns/prod/web", false));
         let (admin, listed) = (with("/tool", true), with("/a/listed", true));
+        let server = Entry {
+            downstream: true,
+            ..with("/server", false)
+        };
+        let stored = [with("/ops", true), with("/listed", true), server];
+        let admin_ids = ["example.org/boss", "example.org/listed", "other.org/web"]
+            .map(|id| SpiffeId::parse(&format!("spiffe://{id}")).unwrap());
         // For a new resource, and for an exempt one.
         for (enforce, entry, expected) in [
             (None, &foreign, ["refused", "exempt"]),
@@ -310,16 +335,23 @@ mod tests {
             (Some(false), &admin, ["refused", "exempt"]),
             (Some(true), &with("/a/tool", true), ["refused", "refused"]),
             (None, &listed, ["allowed", "allowed"]),
+            (None, &with("/ops", false), ["refused", "exempt"]),
+            (Some(true), &with("/server", false), ["refused", "exempt"]),
+            (Some(false), &with("/boss", false), ["refused", "exempt"]),
+            (None, &with("/listed", false), ["allowed", "allowed"]),
+            (None, &with("/web", false), ["allowed", "allowed"]),
         ] {
-            let raw = json!({"enforce_departments": enforce, "privileged_ids": ["spiffe://example.org/a/listed"]});
-            let settings = Settings::new(serde_json::from_value(raw).unwrap(), &domain).unwrap();
-            let verdict = |is_exempt| match judge(&directory(&[]), &settings, entry, is_exempt, &[])
-            {
-                Some(Verdict::Refused(_)) => "refused",
-                Some(Verdict::Exempt(_)) => "exempt",
-                Some(Verdict::Tolerated(_)) => "tolerated",
-                None => "allowed",
-            };
+            let raw = json!({"enforce_departments": enforce, "privileged_ids": ["spiffe://example.org/a/listed", "spiffe://example.org/listed"]});
+            let mut settings =
+                Settings::new(serde_json::from_value(raw).unwrap(), &domain).unwrap();
+            settings.set_admin_ids(&admin_ids);
+            let verdict =
+                |is_exempt| match judge(&directory(&stored), &settings, entry, is_exempt, &[]) {
+                    Some(Verdict::Refused(_)) => "refused",
+                    Some(Verdict::Exempt(_)) => "exempt",
+                    Some(Verdict::Tolerated(_)) => "tolerated",
+                    None => "allowed",
+                };
             assert_eq!(
                 [false, true].map(verdict),
                 expected,

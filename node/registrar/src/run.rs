@@ -12,6 +12,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::server::{
     REGISTRAR_CANNOT_WATCH, REGISTRAR_CANNOT_WRITE, RESOURCE_INVALID,
 };
+use chancery_identity::id::SpiffeId;
 use chancery_kubernetes::{ApiServer, Error};
 use chancery_web::federation::Federation;
 use futures::StreamExt as _;
@@ -40,7 +41,12 @@ const CLASS_CHANGE_TIME: Duration = Duration::from_secs(600);
 type Events = mpsc::Receiver<(Kind, Event<DynamicObject>)>;
 
 /// Runs the registrar of one Kubernetes cluster until the future is dropped. Only the leader calls it.
-pub async fn run(settings: Settings, state: StateHandle, federation: Federation) {
+pub async fn run(
+    settings: Settings,
+    admin_ids: watch::Receiver<Vec<SpiffeId>>,
+    state: StateHandle,
+    federation: Federation,
+) {
     let api = ApiServer::new(settings.kubeconfig.clone());
     let cluster = settings.name.clone();
     let (sender, events) = mpsc::channel(STEP);
@@ -55,7 +61,7 @@ pub async fn run(settings: Settings, state: StateHandle, federation: Federation)
     }
     let (statuses, to_write) = watch::channel(Arc::default());
     tokio::select! {
-        () = reconcile(Model::new(settings), events, state, federation, statuses) => {}
+        () = reconcile(Model::new(settings), admin_ids, events, state, federation, statuses) => {}
         () = status_writer::write(&api, &cluster, to_write) => {}
         // Passes on the panic of a watch.
         _ = watches.join_all() => {}
@@ -64,11 +70,13 @@ pub async fn run(settings: Settings, state: StateHandle, federation: Federation)
 
 async fn reconcile(
     mut model: Model,
+    mut admin_ids: watch::Receiver<Vec<SpiffeId>>,
     mut events: Events,
     state: StateHandle,
     federation: Federation,
     statuses: watch::Sender<Arc<Statuses>>,
 ) {
+    model.settings.set_admin_ids(&admin_ids.borrow_and_update());
     let cluster = model.settings.name.clone();
     let mut feed = state.registry().subscribe();
     let mut writer = Writer::new(state.clone(), federation);
@@ -89,6 +97,10 @@ async fn reconcile(
                 for (kind, event) in received.drain(..) {
                     listings.apply(&mut model, kind, event);
                 }
+            }
+            Ok(()) = admin_ids.changed() => {
+                model.settings.set_admin_ids(&admin_ids.borrow_and_update());
+                writer.mark_all(&mut model);
             }
             change = feed.recv() => {
                 let mut next = change;

@@ -47,8 +47,10 @@ pub struct Settings {
     pub(crate) cluster_domain: String,
     pub(crate) parent_id: PodTemplate,
     pub(crate) enforcement: Enforcement,
-    /// Paths to which resources may give `admin` or `downstream`.
+    /// Paths that resources may declare with the rights of `admin` or `downstream`.
     pub(crate) privileged_paths: BTreeSet<String>,
+    /// Paths in the server's `admin_ids`.
+    pub(crate) admin_paths: BTreeSet<String>,
     owner_label: Option<String>,
     class_name: String,
     watch_classless: bool,
@@ -108,6 +110,7 @@ impl Settings {
                 .iter()
                 .map(path)
                 .collect::<Result<_, _>>()?,
+            admin_paths: BTreeSet::new(),
             owner_label: raw.owner_label,
             name: raw.name,
             kubeconfig: raw.kube_config_file,
@@ -123,6 +126,12 @@ impl Settings {
             watch_classless: raw.watch_classless,
             ignored: Patterns(ignored.map_err(|error| format!("ignore_namespaces: {error}"))?),
         })
+    }
+
+    /// Takes note of the server's `admin_ids`, which a reload can change.
+    pub fn set_admin_ids(&mut self, ids: &[SpiffeId]) {
+        let own = ids.iter().filter(|id| id.is_member_of(&self.trust_domain));
+        self.admin_paths = own.map(|id| id.path().to_owned()).collect();
     }
 
     pub(crate) fn owner_of(&self, resource: &DynamicObject) -> Owner {

@@ -106,6 +106,14 @@ impl Writer {
             ChangeKind::AgentSet(_) => &[Rule::Parent],
             _ => &[],
         };
+        let had_rights = match change {
+            ChangeKind::EntryRemoved(old)
+            | ChangeKind::EntrySet {
+                before: Some(old), ..
+            } => old.admin || old.downstream,
+            _ => false,
+        };
+        let lifted = [lifted, had_rights.then_some(Rule::ResourceId).as_slice()].concat();
         if !lifted.is_empty() {
             let refused = lifted.iter().filter_map(|r| model.refused_pods.remove(r));
             model.changed_pods.extend(refused.flatten());

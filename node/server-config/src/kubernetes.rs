@@ -97,7 +97,7 @@ const REGISTRAR_KEYS: &[Key] = &[
     key("class_name", TEXT, Absent("resources without a class"), "Only custom resources with this `className` apply."),
     key("owner_label", NAME, Absent("none"), "Resources whose label `chancery/registrar` has this value apply, whatever their class. The Helm chart sets it."),
     key("enforce_departments", Kind::Bool, Absent("`true`, except for [exempt resources](reference/registrar.md#exempt-resources)"), "Writes no entry that breaks the [limits of its department](reference/registrar.md#departments). With `false`, such an entry only causes a warning."),
-    key("privileged_ids", TEXTS, Absent("none"), "SPIFFE IDs to which custom resources may give `admin` or `downstream`."),
+    key("privileged_ids", TEXTS, Absent("none"), "SPIFFE IDs with [the rights of `admin` or `downstream`](reference/registrar.md#admin-and-downstream) that custom resources may declare."),
     key("watch_classless", Kind::Bool, Absent("`false`"), "Resources without a `className` apply too."),
     key("ignore_namespaces", TEXTS, Absent("`kube-system`, `kube-public`, `spire-system`"), "Pods get no entries if one of these regular expressions matches a part of the name of their namespace."),
     key("parent_id_template", Kind::Text { bytes_max: 4_096 }, Absent("the `k8s_psat` agent of the pod's Kubernetes node"), "Template of the parent ID of a pod's entries."),

@@ -172,7 +172,11 @@ impl Api {
                 config.web.jwks_uri.as_deref(),
                 parts.oidc_keys.clone(),
             ),
-            kubernetes: KubernetesService::new(state.clone(), config.kubernetes.registrars.clone()),
+            kubernetes: KubernetesService::new(
+                state.clone(),
+                config.kubernetes.registrars.clone(),
+                parts.admin_ids.subscribe(),
+            ),
             region: RegionService::new(config.region.clone(), parts.health.impaired()),
             return_within: config.agents.return_within,
         };

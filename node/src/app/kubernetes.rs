@@ -34,8 +34,11 @@ pub(super) fn spawn_kubernetes_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
     let consensus = || parts.cluster.consensus.clone();
     for settings in config.registrars {
         let (state, federation) = (parts.cluster.state.clone(), parts.federation.clone());
-        let task =
-            move || chancery_registrar::run(settings.clone(), state.clone(), federation.clone());
+        let admin_ids = parts.admin_ids.subscribe();
+        let task = move || {
+            let (settings, admin_ids) = (settings.clone(), admin_ids.clone());
+            chancery_registrar::run(settings, admin_ids, state.clone(), federation.clone())
+        };
         tasks.spawn(consensus().while_leader(task));
     }
     for map in config.bundle_config_maps {

@@ -6,6 +6,7 @@ use chancery_api::chancery::inspect::v1::Diagnostics;
 use chancery_audit::{Changes, Reader, SelfCheck};
 use chancery_debug_bundle::without_secrets;
 use chancery_department::meter::Meter;
+use chancery_identity::id::SpiffeId;
 use chancery_inspect::Reports;
 use chancery_issuance::authority::ManualRotation;
 use chancery_issuance::upstream::Settings as Upstream;
@@ -18,6 +19,7 @@ use chancery_web::bundle::BundleSource;
 use chancery_web::federation::{Federation, MemberLink};
 use chancery_web::key_set::KeySet;
 use chancery_web::swarms::{Offers, SwarmIssuers};
+use tokio::sync::watch;
 
 use super::Process;
 use super::ca_keys::KeyBackend;
@@ -30,6 +32,8 @@ use chancery_swarm::Swarms;
 
 pub(super) struct Parts {
     pub(super) config: Config,
+    /// The `admin_ids` in force.
+    pub(super) admin_ids: watch::Sender<Vec<SpiffeId>>,
     pub(super) process: Process,
     pub(super) host: Host,
     pub(super) node: Node,
@@ -155,6 +159,7 @@ impl Parts {
                 AdminPaths::new(&config.trust_domain, &config.admin_ids),
             ),
             reports,
+            admin_ids: watch::Sender::new(config.admin_ids.clone()),
             config,
             process,
             host,

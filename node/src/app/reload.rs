@@ -20,6 +20,7 @@ pub(super) fn allow(parts: &Parts, gate: Arc<LocalGate>, limits: RateLimits, ver
     );
     let platforms = parts.platforms.clone();
     let watches = parts.watches.clone();
+    let admin_ids = parts.admin_ids.clone();
     parts.settings.own.on_reload(move |config, changed| {
         let has_changed = |section| changed.iter().any(|key| key.starts_with(section));
         // First, because only these two can fail.
@@ -35,6 +36,9 @@ pub(super) fn allow(parts: &Parts, gate: Arc<LocalGate>, limits: RateLimits, ver
         }
         gate.set_admin_ids(config.admin_ids.clone());
         watches.set_admin_paths(&AdminPaths::new(&config.trust_domain, &config.admin_ids));
+        if has_changed("admin_ids") {
+            admin_ids.send_replace(config.admin_ids.clone());
+        }
         tls.set_admins(config.admin_ids.clone());
         copy_foreign_roots(&state.local(), &tls);
         issuer.set_lifetimes(lifetimes(config));

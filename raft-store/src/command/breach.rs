@@ -93,6 +93,8 @@ pub enum Rule {
     ResourceFlag = 32,
     /// A workload on another host cannot have the name of a host as its ID.
     HostName = 33,
+    /// A custom resource declares an ID that has `admin` or `downstream` only if the configuration lists it.
+    ResourceId = 34,
 }
 
 impl Breach {
@@ -188,6 +190,9 @@ impl fmt::Display for Breach {
             ),
             Rule::ResourceFlag => format!(
                 "a custom resource may not give `admin` or `downstream` to {value}; remove the field, or add the ID to the registrar's privileged_ids"
+            ),
+            Rule::ResourceId => format!(
+                "{value} has the rights of `admin` or `downstream`, so a custom resource may not declare it; choose another ID, or add it to the registrar's privileged_ids"
             ),
             Rule::TokenTtl => {
                 format!("a join token of department {name} may last at most {limit} s; pass a shorter -ttl")

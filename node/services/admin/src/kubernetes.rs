@@ -5,20 +5,31 @@ use chancery_api::chancery::kubernetes::v1 as api;
 use chancery_api::chancery::kubernetes::v1::kubernetes_server::Kubernetes;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_grpc_service::grpc_service;
+use chancery_identity::id::SpiffeId;
 use chancery_kubernetes::Error;
 use chancery_registrar::{Settings, check_pod};
+use tokio::sync::watch;
 use tonic::{Code, Request, Response, Status};
 
 /// Checks pods of the clusters that have a registrar.
 pub struct KubernetesService {
     state: StateHandle,
     registrars: Vec<Settings>,
+    admin_ids: watch::Receiver<Vec<SpiffeId>>,
 }
 
 impl KubernetesService {
-    /// `registrars` as configured.
-    pub fn new(state: StateHandle, registrars: Vec<Settings>) -> Self {
-        Self { state, registrars }
+    /// `registrars` and `admin_ids` as configured.
+    pub fn new(
+        state: StateHandle,
+        registrars: Vec<Settings>,
+        admin_ids: watch::Receiver<Vec<SpiffeId>>,
+    ) -> Self {
+        Self {
+            state,
+            registrars,
+            admin_ids,
+        }
     }
 
     fn registrar(&self, cluster: &str) -> Result<&Settings, Status> {
@@ -53,9 +64,10 @@ impl Kubernetes for KubernetesService {
             namespace,
             name,
         } = request.into_inner();
-        let settings = self.registrar(&cluster)?;
+        let mut settings = self.registrar(&cluster)?.clone();
+        settings.set_admin_ids(&self.admin_ids.borrow());
         let freshness = self.state.linearizable().await;
-        let report = check_pod(settings, &self.state, &namespace, &name)
+        let report = check_pod(&settings, &self.state, &namespace, &name)
             .await
             .map_err(|error| {
                 let code = match &error {

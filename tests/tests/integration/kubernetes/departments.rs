@@ -72,10 +72,32 @@ async fn registrar_admin_rule_works_only_if_an_older_release_applied_it() -> any
     let api = ApiServer::start().await?;
     let cluster = start(1, &registrar(&api, "a"))?;
     let node = &cluster.nodes()[0];
+    let set_admin_ids = |ids: &str| {
+        let config = std::fs::read_to_string(&node.config)?;
+        let others = config.lines().filter(|line| !line.starts_with("admin_ids"));
+        let others = Vec::from_iter(others).join("\n");
+        std::fs::write(&node.config, format!("admin_ids = [{ids}]\n{others}\n"))?;
+        cluster.json(node, &["config", "reload"])
+    };
+    let id = "spiffe://example.org/boss/valid";
+    set_admin_ids(&format!("'{id}'"))?;
+    api.send("clusterspiffeids", "ADDED", rule_below("/boss"));
+    until_patch(&api, "rule/status", "/boss/valid has the rights").await?;
+    check(&cluster, 1, "/boss/valid has the rights")?;
+    let create = format!(
+        "entry create -entryID boss -admin -spiffeID {id} -parentID {id}/host -selector a:b"
+    );
+    cluster.json(node, &Vec::from_iter(create.split(' ')))?;
+    set_admin_ids("")?;
+    check(&cluster, 1, "/boss/valid has the rights")?;
+    cluster.json(node, &["entry", "delete", "-entryID", "boss"])?;
+    until_entries(node, &["/boss/valid:"]).await?;
+    api.send("clusterspiffeids", "DELETED", rule_below("/boss"));
+
     let mut admin = rule_below("/ops");
     admin["spec"]["admin"] = true.into();
     api.send("clusterspiffeids", "ADDED", admin.clone());
-    until_patch(&api, "rule/status", "privileged_ids").await?;
+    until_patch(&api, "rule/status", "remove the field, or add the ID").await?;
     until_entries(node, &[]).await?;
     api.send("clusterspiffeids", "DELETED", admin.clone());
 
