@@ -65,7 +65,8 @@ pub struct Health {
     has_returns: bool,
     refresh_hint: u32,
     key_cache_seconds: u32,
-    weak_defaults: Arc<[String]>,
+    /// A reload can change them.
+    pub(crate) weak_defaults: tokio::sync::watch::Sender<Vec<String>>,
     /// While this node leads: what rotations wait for.
     pub(crate) rotation_waits: Arc<std::sync::Mutex<Vec<String>>>,
     settings: Arc<OwnSettings>,
@@ -101,7 +102,7 @@ impl Health {
             has_returns: config.agents.return_within > 0,
             refresh_hint: config.web.refresh_hint(),
             key_cache_seconds: config.web.key_cache_seconds(),
-            weak_defaults: config.weak_defaults().into(),
+            weak_defaults: tokio::sync::watch::Sender::new(config.weak_defaults()),
             rotation_waits: Arc::default(),
             settings,
             backup: Arc::default(),
@@ -292,7 +293,7 @@ impl SelfStatus for Health {
             refresh_hint: self.refresh_hint,
             key_cache_seconds: self.key_cache_seconds,
             rotation_waits: chancery_base::lock(&self.rotation_waits).clone(),
-            weak_defaults: self.weak_defaults.to_vec(),
+            weak_defaults: self.weak_defaults.borrow().clone(),
             refuses_workloads: self.audit.obstacle().is_some(),
             owes_ledger: self.ledger.has_unrecorded(),
             // The peer port adds what it knows.

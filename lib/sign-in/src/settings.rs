@@ -185,13 +185,27 @@ impl Settings {
         self.providers.iter().filter_map(problem).collect()
     }
 
-    /// Providers for jobs whose `claims` match other people's repositories, or no token at all.
+    /// Providers for jobs whose `claims` probably match no token.
     pub fn warnings(&self) -> impl Iterator<Item = Problem> {
+        let why = "a * in `claims` is not a wildcard; write the exact value, or ref_type = \"tag\" for every tag";
+        self.jobs_with(|claims| claims.values().any(|value| value.contains('*')))
+            .map(|provider| provider.problem(why))
+    }
+
+    /// Providers for jobs whose `claims` match anybody's repository.
+    pub fn open_to_strangers(&self) -> impl Iterator<Item = &Provider> {
+        let is_common = |name: &String| COMMON_CLAIMS.split(' ').any(|common| common == name);
+        self.jobs_with(move |claims| claims.keys().all(is_common))
+    }
+
+    fn jobs_with(
+        &self,
+        matches: impl Fn(&BTreeMap<String, String>) -> bool,
+    ) -> impl Iterator<Item = &Provider> {
         let providers = self.providers.iter();
-        providers.filter_map(|provider| match &provider.kind {
-            Kind::Jobs { claims } => job_warning(claims).map(|why| provider.problem(why)),
-            Kind::People { .. } => None,
-        })
+        providers.filter(
+            move |provider| matches!(&provider.kind, Kind::Jobs { claims } if matches(claims)),
+        )
     }
 
     /// The provider with this name.
@@ -286,17 +300,6 @@ impl Provider {
         let path = if self.is_for_jobs() { JOBS } else { PEOPLE };
         Problem::new(path, format!("provider {:?}: {why}", self.name))
     }
-}
-
-fn job_warning(claims: &BTreeMap<String, String>) -> Option<&'static str> {
-    let is_common = |name: &String| COMMON_CLAIMS.split(' ').any(|common| common == name);
-    Some(if claims.keys().all(is_common) {
-        "a stranger's repository can have these `claims` too; add `repository_id` (GitHub) or `project_id` (GitLab)"
-    } else if claims.values().any(|value| value.contains('*')) {
-        "a * in `claims` is not a wildcard; write the exact value, or ref_type = \"tag\" for every tag"
-    } else {
-        return None;
-    })
 }
 
 fn check_claims(claims: &BTreeMap<String, String>) -> Result<(), String> {

@@ -185,26 +185,32 @@ impl Config {
         let all = [
             (self.has_default("keys.backend"), OpenChoice {
                 key: "keys.backend",
-                effect: "the CA is lost when all servers stop",
-                advice: "is required; use \"disk\" or \"pkcs11\", or \"memory\" for a test that may lose its CA at a restart",
+                effect: "the CA is lost when all servers stop".into(),
+                advice: "is required; use \"disk\" or \"pkcs11\", or \"memory\" for a test that may lose its CA at a restart".into(),
             }),
             (is_plain, OpenChoice {
                 key: "keys.disk.passphrase_file",
-                effect: "the CA keys are not encrypted",
-                advice: "is required; name a file with a passphrase, or set keys.disk.allow_unencrypted = true",
+                effect: "the CA keys are not encrypted".into(),
+                advice: "is required; name a file with a passphrase, or set keys.disk.allow_unencrypted = true".into(),
             }),
             (attestors.lacks_dns_patterns(), OpenChoice {
                 key: "node_attestors.http_challenge.allowed_dns_patterns",
-                effect: "any client can attest as a host",
-                advice: "is required; list the names that may attest, or [\"*\"] to admit any client",
+                effect: "any client can attest as a host".into(),
+                advice: "is required; list the names that may attest, or [\"*\"] to admit any client".into(),
             }),
             (attestors.lacks_aws_accounts(), OpenChoice {
                 key: "node_attestors.aws_iid.allowed_account_ids",
-                effect: "any AWS account can attest instances",
-                advice: "is required with assume_role, unless verify_organization is set; list the accounts that may attest, or [\"*\"] to admit any AWS account",
+                effect: "any AWS account can attest instances".into(),
+                advice: "is required with assume_role, unless verify_organization is set; list the accounts that may attest, or [\"*\"] to admit any AWS account".into(),
             }),
         ];
-        all.into_iter().filter_map(|(is_open, choice)| is_open.then_some(choice)).collect()
+        let jobs = self.sign_in.open_to_strangers().map(|provider| OpenChoice {
+            key: "sign_in.jobs[].claims.repository_id",
+            effect: format!("a stranger's repository can sign in as the job {:?}", provider.name),
+            advice: format!("is required for the job {:?}, because a stranger's repository can have its other claims too; \
+                outside GitHub, add `project_id` (GitLab) or `sub` instead", provider.name),
+        });
+        all.into_iter().filter_map(|(is_open, choice)| is_open.then_some(choice)).chain(jobs).collect()
     }
 }
 
@@ -212,7 +218,7 @@ impl Config {
 struct OpenChoice {
     key: &'static str,
     /// What SPIRE's default does.
-    effect: &'static str,
+    effect: String,
     /// The error in the safe set.
-    advice: &'static str,
+    advice: String,
 }

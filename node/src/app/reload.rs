@@ -19,6 +19,7 @@ pub(super) fn allow(parts: &Parts, gate: Arc<LocalGate>, limits: RateLimits, ver
         Arc::clone(&parts.issuance.tls),
     );
     let platforms = parts.platforms.clone();
+    let weak_defaults = parts.health.weak_defaults.clone();
     let watches = parts.watches.clone();
     let admin_ids = parts.admin_ids.clone();
     parts.settings.own.on_reload(move |config, changed| {
@@ -42,6 +43,7 @@ pub(super) fn allow(parts: &Parts, gate: Arc<LocalGate>, limits: RateLimits, ver
         tls.set_admins(config.admin_ids.clone());
         copy_foreign_roots(&state.local(), &tls);
         issuer.set_lifetimes(lifetimes(config));
+        weak_defaults.send_replace(config.weak_defaults());
         Ok(())
     });
 }

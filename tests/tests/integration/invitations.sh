@@ -136,8 +136,10 @@ settings() {
 
     refuses 'no provider' at 1 role bind viewer -job deploy -all
     for n in 1 2 3; do
-        printf '[[sign_in.jobs]]\nname = "deploy"\nissuer = "http://127.0.0.1:%s"\naudience = "a"\nclaims.sub = "b"\n' $((PORT + 5)) >>"$n/chancery.toml"
+        printf '[[sign_in.jobs]]\nname = "deploy"\nissuer = "http://127.0.0.1:%s"\naudience = "a"\nclaims.ref_type = "tag"\n' $((PORT + 5)) >>"$n/chancery.toml"
     done
+    refuses "stranger's repository" at 1 config reload
+    sed -i '/^claims.ref_type/a claims.repository_id = "7"' {1,2,3}/chancery.toml
     stop 3
     refuses 'node 3: missed' at 1 config reload
     prints 'node 3 are unknown' at 1 config show

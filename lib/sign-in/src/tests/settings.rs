@@ -62,7 +62,6 @@ fn read_invalid_section_reports_the_problem() {
 #[test]
 fn warnings_risky_claims_of_a_job_are_named() {
     for (claims, expected) in [
-        ("ref_type = 'tag'", "stranger"),
         ("repository_id = '7', ref = 'refs/tags/v*'", "wildcard"),
         ("project_id = '7', ref = 'main'", ""),
         ("repository_id = '7', ref_type = 'tag'", ""),

@@ -84,6 +84,25 @@ fn missing_choices_names_each_key_until_the_file_decides() {
 }
 
 #[test]
+fn job_that_a_strangers_repository_matches_is_an_error_or_a_weak_default() {
+    let job = "[[sign_in.jobs]]\nname = 'deploy'\nissuer = 'https://ci.test'\naudience = 'a'";
+    for (claims, expected) in [
+        ("ref_type = 'tag'", 1),
+        ("ref = 'refs/heads/main', environment = 'prod'", 1),
+        ("repository_id = '7', ref_type = 'tag'", 0),
+        ("project_id = '7'", 0),
+    ] {
+        let sections = format!("{DISK}{job}\nclaims = {{ {claims} }}");
+        let of = |top| parse(&with(top, &sections)).unwrap();
+        assert_eq!(of("").missing_choices().len(), expected, "{claims}");
+        let older = of("defaults = 'spire'");
+        assert_eq!(older.missing_choices(), []);
+        let lines = older.weak_defaults().concat();
+        assert_eq!(lines.matches("job \"deploy\"").count(), expected, "{lines}");
+    }
+}
+
+#[test]
 fn parse_for_a_member_of_an_older_cluster_keeps_its_values_and_names_them() {
     let dir = tempfile::tempdir().unwrap();
     let of = |top: &str| {

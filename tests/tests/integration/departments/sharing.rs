@@ -393,8 +393,8 @@ async fn backup_restore_lists_what_it_undoes_and_refuses_earlier_job_tokens() ->
     Ok(())
 }
 
-#[tokio::test]
-async fn server_run_without_a_provider_ends_its_sign_ins() -> anyhow::Result<()> {
+#[test]
+fn server_run_without_a_provider_ends_its_sign_ins() -> anyhow::Result<()> {
     let (mut cluster, editor, issuer) = start("", "")?;
     let config = cluster.nodes()[0].config.clone();
     std::fs::write(
@@ -402,9 +402,5 @@ async fn server_run_without_a_provider_ends_its_sign_ins() -> anyhow::Result<()>
         std::fs::read_to_string(&config)?.replace(issuer.config(&["a"]).trim(), ""),
     )?;
     cluster.restart("1", &[])?;
-    eventually("the end of the sign-in", LIMIT, || async {
-        Ok(editor.refused("entry show", "chancery login").ok())
-    })
-    .await
-    .map(drop)
+    editor.refused("entry show", "chancery login").map(drop)
 }

@@ -82,11 +82,11 @@ fn token_of_each_issuer_gets_an_svid_and_signs_in() -> anyhow::Result<()> {
 #[test]
 fn token_of_a_forks_event_matches_only_rules_that_name_it() -> anyhow::Result<()> {
     let issuer = Issuer::start()?;
-    let config = sign_in("deploy", &issuer, "ref = 'main'")
+    let config = sign_in("deploy", &issuer, "repository_id = '7', ref = 'main'")
         + &sign_in(
             "preview",
             &issuer,
-            "ref = 'main', event_name = 'workflow_run'",
+            "repository_id = '7', ref = 'main', event_name = 'workflow_run'",
         );
     let scene = Scene::start(1, issuer, &config)?;
     let laptop = Laptop::new(&scene.cluster)?;
