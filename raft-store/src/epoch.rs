@@ -27,7 +27,7 @@ use prost::Message;
 pub use self::numbers::GAP;
 use self::numbers::Numbers;
 use self::unrecorded::Unrecorded;
-use crate::apply::{Withdrawal, WithdrawalResult, fold_digest};
+use crate::apply::{DefaultTtls, Withdrawal, WithdrawalResult, fold_digest};
 use crate::log::key;
 use crate::machine::transfer::{Filler, build, cleared, current_column, for_each_row};
 use crate::model::{
@@ -49,6 +49,8 @@ pub struct Lifetimes {
     pub jwt_svid: i64,
     /// CA certificates of downstream servers.
     pub ca: i64,
+    /// The SVIDs of entries alone.
+    pub entries: DefaultTtls,
 }
 
 /// How an epoch begins: what the state does not contain.
@@ -193,7 +195,13 @@ fn begin(
         converted.put(key, value)?;
     }
     converted.finish()?;
-    begun.withdrawal_results = withdrawals::apply(store, target, &begun, &beginning.withdrawals)?;
+    begun.withdrawal_results = withdrawals::apply(
+        store,
+        target,
+        &begun,
+        &beginning.withdrawals,
+        beginning.lifetimes.entries,
+    )?;
     let vote = Vote {
         leader_id: position.leader_id,
         committed: false,

@@ -254,6 +254,11 @@ fn beginning(end: EpochEnd) -> EpochParameters {
             x509_svid: 3_600,
             jwt_svid: 300,
             ca: 86_400,
+            entries: chancery_raft_store::apply::DefaultTtls {
+                x509: 3_600,
+                jwt: 300,
+                wit: 1_800,
+            },
         },
     }
 }

@@ -36,6 +36,7 @@ use chancery_backup::Folder;
 use chancery_base::environment::{Clock as _, SystemClock, uuid_v4};
 use chancery_cluster::formation::VERSION;
 use chancery_raft_store::Registry;
+use chancery_raft_store::apply::DefaultTtls;
 use chancery_raft_store::epoch::{Begun, EpochParameters, Lifetimes};
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::model::{EpochEnd, Member, PastEpoch};
@@ -148,6 +149,11 @@ fn lifetimes(issuance: &Issuance) -> Lifetimes {
         x509_svid: seconds(issuance.agent_ttl.max(issuance.default_x509_svid_ttl)),
         jwt_svid: seconds(issuance.default_jwt_svid_ttl),
         ca: seconds(issuance.ca_ttl),
+        entries: DefaultTtls {
+            x509: seconds(issuance.default_x509_svid_ttl),
+            jwt: seconds(issuance.default_jwt_svid_ttl),
+            wit: seconds(issuance.default_wit_svid_ttl),
+        },
     }
 }
 

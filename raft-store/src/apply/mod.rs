@@ -47,7 +47,7 @@ pub use self::agent::{
 };
 pub(crate) use self::authority::retire_of_removed;
 use self::confine::Confinement;
-pub use self::narrowing::Bound;
+pub use self::narrowing::{Bound, DefaultTtls};
 pub use self::withdrawal::{Object, Withdrawal, WithdrawalResult};
 use crate::command::{Actor, Command, FEATURE_LEVEL, OLDEST_LEVEL, Outcome, Proposal, Refusal};
 use crate::feed::Change;

@@ -34,6 +34,17 @@ pub enum Bound {
     },
 }
 
+/// The lifetimes, in seconds, of the SVIDs of an entry that has none of its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DefaultTtls {
+    /// X.509-SVIDs.
+    pub x509: i64,
+    /// JWT-SVIDs.
+    pub jwt: i64,
+    /// WIT-SVIDs.
+    pub wit: i64,
+}
+
 impl Bound {
     /// The object that it applies to.
     pub fn object(&self) -> Object {
@@ -47,13 +58,17 @@ impl Bound {
     }
 
     /// Returns false if the stored object and the later one allow nothing in common.
-    pub(super) fn narrow(&self, txn: &mut Txn<'_>) -> Result<bool, StoreError> {
+    pub(super) fn narrow(
+        &self,
+        txn: &mut Txn<'_>,
+        defaults: DefaultTtls,
+    ) -> Result<bool, StoreError> {
         match self {
             Self::Entry(later, redact) => {
                 let Some(stored) = txn.entry(&later.id)? else {
                     return Ok(true);
                 };
-                let Some(mut entry) = entry(&stored, later, *redact) else {
+                let Some(mut entry) = entry(&stored, later, *redact, defaults) else {
                     return Ok(false);
                 };
                 if entry != stored {
@@ -128,7 +143,12 @@ impl Bound {
 }
 
 /// `None` if the entry gives another ID now, or gives it to other hosts or processes.
-fn entry(stored: &Entry, later: &Entry, redact: fn(&str) -> String) -> Option<Entry> {
+fn entry(
+    stored: &Entry,
+    later: &Entry,
+    redact: fn(&str) -> String,
+    defaults: DefaultTtls,
+) -> Option<Entry> {
     let redacted = |selector: &Selector| Selector {
         kind: selector.kind.clone(),
         value: redact(&selector.value),
@@ -153,6 +173,9 @@ fn entry(stored: &Entry, later: &Entry, redact: fn(&str) -> String) -> Option<En
         dns_names: both(&stored.dns_names, &later.dns_names).into(),
         federates_with: both(&stored.federates_with, &later.federates_with).into(),
         expires_at: earlier(stored.expires_at, later.expires_at),
+        x509_svid_ttl: shorter(stored.x509_svid_ttl, later.x509_svid_ttl, defaults.x509),
+        jwt_svid_ttl: shorter(stored.jwt_svid_ttl, later.jwt_svid_ttl, defaults.jwt),
+        wit_svid_ttl: shorter(stored.wit_svid_ttl, later.wit_svid_ttl, defaults.wit),
         ..stored.clone()
     };
     if !added.is_empty() {
@@ -168,17 +191,17 @@ fn entry(stored: &Entry, later: &Entry, redact: fn(&str) -> String) -> Option<En
             .collect::<Vec<_>>()
             .into();
     }
-    // 0 is the default, which may be longer or shorter.
-    for (ttl, later) in [
-        (&mut entry.x509_svid_ttl, later.x509_svid_ttl),
-        (&mut entry.jwt_svid_ttl, later.jwt_svid_ttl),
-        (&mut entry.wit_svid_ttl, later.wit_svid_ttl),
-    ] {
-        if later > 0 {
-            *ttl = later.min(*ttl);
-        }
-    }
     Some(entry)
+}
+
+/// The shorter of an entry's two TTLs, where 0 stands for `default`.
+fn shorter(stored: i32, later: i32, default: i64) -> i32 {
+    let seconds = |ttl: i32| if ttl > 0 { i64::from(ttl) } else { default };
+    if seconds(later) < seconds(stored) {
+        later
+    } else {
+        stored
+    }
 }
 
 /// Quotas stay as they are, because they give no access.

@@ -3,7 +3,7 @@
 //! The cluster has authorized each of them already, so no rights or limits are checked again. They never
 //! enter the Raft log: the first node of the new cluster applies them before it starts.
 
-use super::narrowing::Bound;
+use super::narrowing::{Bound, DefaultTtls};
 use super::{agent, department, federation, host, lock, revocation};
 use crate::command::{
     Actor, AgentPath, AuthorityName, Command, DeleteSwarm, DepartmentName, ImportBan,
@@ -120,7 +120,11 @@ impl Withdrawal {
     }
 
     /// Refusals are ignored: they mean that the object is newer than the state.
-    pub(crate) fn apply(&self, txn: &mut Txn<'_>) -> Result<WithdrawalResult, StoreError> {
+    pub(crate) fn apply(
+        &self,
+        txn: &mut Txn<'_>,
+        defaults: DefaultTtls,
+    ) -> Result<WithdrawalResult, StoreError> {
         let mut result = WithdrawalResult::Applied;
         match self {
             Self::Lock(lock) => set_lock(txn, lock.clone())?,
@@ -143,7 +147,7 @@ impl Withdrawal {
             }
             Self::Delete(object) => object.delete(txn)?,
             Self::Narrow(bound) => {
-                if !bound.narrow(txn)? {
+                if !bound.narrow(txn, defaults)? {
                     bound.object().delete(txn)?;
                     result = WithdrawalResult::Deleted;
                 }

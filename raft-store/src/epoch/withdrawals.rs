@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Begun;
-use crate::apply::{Withdrawal, WithdrawalResult};
+use crate::apply::{DefaultTtls, Withdrawal, WithdrawalResult};
 use crate::machine::transfer::for_each_row;
 use crate::model::{Cluster, Entry, LockKind};
 use crate::store::{Column, Row, Store, StoreError};
@@ -16,6 +16,7 @@ pub(super) fn apply(
     column: Column,
     begun: &Begun,
     withdrawals: &[Withdrawal],
+    defaults: DefaultTtls,
 ) -> Result<Vec<WithdrawalResult>, StoreError> {
     let state = StateWithRekeys::new(
         StoredState { store, column },
@@ -28,7 +29,7 @@ pub(super) fn apply(
         let txn = Txn::new(&state, &written, begun.log_index, 0);
         let time = txn.cluster()?.map(Cluster::time).unwrap_or_default();
         let mut txn = txn.at(time);
-        let result = withdrawal.apply(&mut txn)?;
+        let result = withdrawal.apply(&mut txn, defaults)?;
         let (writes, _) = txn.finish();
         results.push(match writes.is_empty() {
             true => WithdrawalResult::Unchanged,

@@ -48,6 +48,18 @@ async fn begin_from_backup_further_selector_and_expiry_apply() {
 }
 
 #[tokio::test]
+async fn begin_from_backup_ttl_applies_only_below_the_default() {
+    let (_, now) = narrowed(&filled().await.backup(), |later| {
+        (later.x509_svid_ttl, later.jwt_svid_ttl, later.wit_svid_ttl) = (600, 600, 600);
+    });
+    let now = now.unwrap();
+    assert_eq!(
+        (now.x509_svid_ttl, now.jwt_svid_ttl, now.wit_svid_ttl),
+        (600, 0, 600)
+    );
+}
+
+#[tokio::test]
 async fn begin_from_backup_entry_for_another_id_or_process_is_deleted() {
     let backup = filled().await.backup();
     let changes: [fn(&mut Entry); 3] = [

@@ -818,6 +818,7 @@ pub(crate) fn restore(cluster: &mut Cluster, backup: &Backup) {
             x509_svid: HOUR,
             jwt_svid: 300,
             ca: DAY,
+            entries: Default::default(),
         },
         keys: Default::default(),
         keeps_own_disk: true,

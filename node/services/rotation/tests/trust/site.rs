@@ -260,6 +260,7 @@ impl Site {
                 x509_svid: 3_600,
                 jwt_svid: 300,
                 ca: CA_TTL,
+                entries: Default::default(),
             },
             keys: Default::default(),
             keeps_own_disk: true,
