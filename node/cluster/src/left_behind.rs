@@ -2,14 +2,18 @@
 //!
 //! A restore or a recovery starts a new epoch of a cluster, with another cluster id and other keys.
 //! To a node of the old epoch this looks like a lost quorum. So while it reaches no quorum, it asks
-//! the peers of its configured list which cluster they belong to. Each side proves the shared
-//! secret. While there is a quorum, nobody is asked.
+//! the peers of its configured list and the addresses of the other members which cluster they belong
+//! to. While there is a quorum, nobody is asked.
+//!
+//! Listed peers prove the shared secret. The others have new keys, and cannot prove anything. A false
+//! answer only stops a node that has no quorum, and changes none of its data.
 
 use std::time::Duration;
 
+use chancery_raft_store::model::Member;
 use chancery_transport::PeerTls;
 
-use super::formation::{Plan, say_hello};
+use super::formation::{Plan, running_cluster, say_hello};
 use super::{Barriers, Consensus};
 
 /// Interval of these requests while there is no quorum.
@@ -21,8 +25,8 @@ const UNHEARD: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this node belongs to cluster {ours}, which was restored or recovered as cluster {theirs}; {peer} is a member of \
-     the new cluster. The node cannot return with this data directory: run chancery cluster rejoin -yes and \
-     let the node join again under a new id"
+     the new cluster. If chancery cluster status confirms that there, the node cannot return with this data \
+     directory: run chancery cluster rejoin -yes and let the node join again under a new id"
 )]
 pub struct LeftBehind {
     /// Cluster id of this node.
@@ -51,7 +55,32 @@ pub async fn left_behind(
                 return found;
             }
         }
+        if let Some(found) = ask_unlisted(&consensus, &plan, &tls).await {
+            return found;
+        }
     }
+}
+
+/// Asks the members that have joined with an invitation or a token.
+async fn ask_unlisted(consensus: &Consensus, plan: &Plan, tls: &PeerTls) -> Option<LeftBehind> {
+    let members = {
+        let state = consensus.registry().read();
+        let is_asked =
+            |node: u64| node != consensus.me() && !state.rotations().stolen_nodes.contains(&node);
+        Vec::from_iter(
+            state
+                .members()
+                .filter(|member| is_asked(member.node_id))
+                .map(|member| Member::clone(member)),
+        )
+    };
+    let ours = consensus.cluster_id();
+    let running = running_cluster(tls, ours, &members, &plan.peers).await?;
+    (running.id != ours).then(|| LeftBehind {
+        ours: ours.to_owned(),
+        peer: running.address,
+        theirs: format!("{:.64}", chancery_base::printable(&running.id)),
+    })
 }
 
 async fn ask(consensus: &Consensus, plan: &Plan, tls: &PeerTls, peer: &str) -> Option<LeftBehind> {
