@@ -36,6 +36,7 @@ class Installation:
         upstream = self._create_offline_ca() if self.keys == "offline-ca" else []
         first = self.first
         first.run("init", "-trustDomain", "example.org", "-dir", first.dir, "-address", first.address, *self.key_flags, *upstream)
+        (first.dir / "chancery.recovery-key").unlink(missing_ok=True)
         first.boot()
         if upstream:
             self._certify()
@@ -93,6 +94,7 @@ class Installation:
 
     def _join(self, server, invitation, flags):
         server.run("join", "-dir", server.dir, "-address", server.address, *flags, stdin=invitation)
+        (server.dir / "chancery.recovery-key").unlink(missing_ok=True)
         server.boot()
         server.wait_ready()
 

@@ -236,6 +236,7 @@ class Cluster:
 
     def join(self, server, invitation, wait=True):
         server.run("join", "-dir", server.dir, "-address", server.ip, *self.flags, stdin=invitation)
+        (server.dir / "chancery.recovery-key").unlink(missing_ok=True)
         server.start()
         if server not in self.servers:
             self.servers.append(server)
@@ -316,6 +317,7 @@ class World:
     def install(self, servers=3):
         first = self.machine("s")
         first.run("init", "-trustDomain", "example.org", "-dir", first.dir, "-address", first.ip, "-recoveryKeyFile", self.dir / "recovery-key")
+        (self.dir / "recovery-key").unlink()
         first.start()
         first.wait_ready()
         self.root.servers.append(first)

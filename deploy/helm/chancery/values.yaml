@@ -274,8 +274,12 @@ recovery:
   pod: 0
   # The backup to restore: the address of a store, or a file below /var/lib/chancery. Default: the pod recovers from its own data.
   backup: ""
-  # For a full backup: Secret with the key `recovery-key`. Pods mount it only while `backup` is set.
+  # For a full backup: Secret with the key `recovery-key`. Pods mount it only while `clusterID` is set.
   existingSecret: ""
+  # If that key was replaced after the backup: another such Secret, with the current key.
+  newKeySecret: ""
+  # Continues although the cluster with this ID still runs elsewhere, because a thief has it.
+  stolenCluster: ""
   # Continues without a key for a root that workloads trust.
   acceptNewRoots: false
   # Recovers from a store that has lost data.

@@ -202,7 +202,28 @@ mod tests {
 
     use super::*;
 
+    fn gzip(bytes: &[u8]) -> Vec<u8> {
+        let mut file = GzEncoder::new(Vec::new(), Compression::fast());
+        file.write_all(bytes).unwrap();
+        file.finish().unwrap()
+    }
+
     proptest! {
+        #[test]
+        fn decode_returns_the_piece_unless_it_is_cut(index: u64, size: u64, key: String, checkpoint: String, data: Vec<u8>, cut: prop::sample::Index) {
+            let head = Head { segment: "20270131T120000.000Z".into(), index, key, checkpoint, size };
+            let file = gzip(&[&serde_json::to_vec(&head).unwrap()[..], b"\n", &data].concat());
+            let piece = decode(&file).unwrap();
+            prop_assert_eq!((piece.at.segment.to_string(), piece.at.index, piece.size), (head.segment, index, size));
+            prop_assert_eq!((piece.key, piece.checkpoint, piece.data), (head.key, head.checkpoint, data));
+            prop_assert!(decode(&file[..cut.index(file.len())]).is_none());
+        }
+
+        #[test]
+        fn decode_without_a_head_is_none(bytes: Vec<u8>) {
+            prop_assert!(decode(&bytes).is_none() && decode(&gzip(&bytes)).is_none());
+        }
+
         #[test]
         fn join_any_pieces_give_a_beginning_without_gaps(mut ranges in prop::collection::vec((0..12u64, 1..6u64), 0..8)) {
             ranges.sort_unstable();

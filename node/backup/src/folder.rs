@@ -1,7 +1,9 @@
 //! What a server keeps about its full backups. The server and `chancery backup full` share this folder.
 
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
 use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -22,6 +24,8 @@ const LAST: &str = "last";
 /// systemd starts a backup when this file is written.
 const DUE: &str = "due";
 const SENT: &str = "sent";
+/// Has the path of the file to which a command has written the recovery key.
+const RECOVERY_KEY_PATH: &str = "recovery-key-path";
 /// Begins the name of a backup that waits to be sent to the object store.
 const OUTBOX: &str = "outbox_";
 const BYTES_MAX: usize = 1 << 20;
@@ -118,9 +122,18 @@ impl Folder {
         self.write(LAST, &serde_json::to_vec(last)?)
     }
 
-    /// Removes the key, so that nothing more is written for it.
-    pub fn remove_key(&self) -> io::Result<()> {
-        fs::remove_file(self.path(KEY))
+    /// Records that this file has the recovery key, so that the server can report it until it is gone.
+    pub fn note_recovery_key_file(&self, file: &Path) -> anyhow::Result<()> {
+        // A pipe has no such path.
+        file.canonicalize().map_or(Ok(()), |file| {
+            self.write(RECOVERY_KEY_PATH, file.as_os_str().as_bytes())
+        })
+    }
+
+    /// That file, while it exists in a folder that this process can see.
+    pub(crate) fn recovery_key_file(&self) -> Option<PathBuf> {
+        let path = PathBuf::from(OsStr::from_bytes(&self.read(RECOVERY_KEY_PATH).ok()??));
+        path.is_file().then_some(path)
     }
 
     /// Leaves a backup for the server to send, in place of those that it has not sent yet.

@@ -113,7 +113,7 @@ impl Sender {
             .context("the cluster has no recovery key; run `chancery backup recovery-key`")?;
         let store = match store {
             Some(store) => store,
-            None => store.insert(Store::new(&self.address)?),
+            None => store.insert(Store::for_writing(&self.address)?),
         };
         let (me, mut sent) = (
             self.state.consensus().me(),

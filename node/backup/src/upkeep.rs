@@ -14,7 +14,7 @@ use chancery_base::lock;
 use chancery_cluster::peer_channels::PeerChannels;
 use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
-use chancery_conditions::catalogue::consensus::FULL_BACKUP_MISSING;
+use chancery_conditions::catalogue::consensus::{FULL_BACKUP_MISSING, RECOVERY_KEY_ON_SERVER};
 use chancery_grpc_service::grpc_service;
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
@@ -71,6 +71,7 @@ struct Seen {
     state_saved_at: Option<i64>,
     stored_backup_at: Option<i64>,
     has_unsent_backup: bool,
+    recovery_key_file: Option<PathBuf>,
 }
 
 impl Upkeep {
@@ -128,6 +129,11 @@ impl Upkeep {
             };
             let node = format!("node {}", self.state.consensus().me());
             FULL_BACKUP_MISSING.set(&node, problem.map(|problem| format!("{node}: {problem}")));
+            let left = seen.recovery_key_file;
+            RECOVERY_KEY_ON_SERVER.set(
+                &node,
+                left.map(|file| format!("{node} still has {}", file.display())),
+            );
         }
     }
 
@@ -138,10 +144,16 @@ impl Upkeep {
             return None;
         }
         let (store, key_file) = (self.store.clone(), self.key_file.clone());
+        let others = self.others_generation();
         let read = move || {
-            let adopted = key_file
-                .map(|file| adopt(&folder, WriterKey::read(&file)?, &cluster_id))
-                .transpose();
+            let adopt_file = |file: PathBuf| {
+                let key = WriterKey::read(&file)?;
+                match others.is_some_and(|others| others <= key.generation) {
+                    true => adopt(&folder, key, &cluster_id),
+                    false => Ok(()),
+                }
+            };
+            let adopted = key_file.map(adopt_file).transpose();
             let key = folder.key(&cluster_id);
             let own = key.as_ref().ok().and_then(Option::as_ref);
             Seen {
@@ -153,12 +165,27 @@ impl Upkeep {
                     .and_then(|(address, key)| Sent::load(&folder, &address, key).backup_at),
                 key: adopted.and(key),
                 last: folder.last(&cluster_id),
+                recovery_key_file: folder.recovery_key_file(),
                 state_saved_at: std::fs::read_to_string(folder.data_dir.join("last-backup"))
                     .ok()
                     .and_then(|text| text.trim().parse().ok()),
             }
         };
         spawn_blocking(read).await.ok()
+    }
+
+    /// The highest generation of the other members' keys. `None` until the leader has reported its key, because a server
+    /// that has just joined does not know whether the key in its file was replaced.
+    fn others_generation(&self) -> Option<u64> {
+        let consensus = self.state.consensus();
+        let leader = consensus.leadership().leader?;
+        let statuses = self.state.members().statuses();
+        let is_known =
+            leader == consensus.me() || statuses.get(&leader).is_some_and(|of| of.backup.is_some());
+        let generations = statuses
+            .values()
+            .filter_map(|of| Some(of.backup.as_ref()?.key_generation));
+        is_known.then(|| generations.max().unwrap_or(0))
     }
 
     fn status_of(&self, seen: &Seen) -> BackupStatus {

@@ -8,7 +8,7 @@ use crate::schema::KEYS;
 
 /// Paths that no backup has: what the server writes, sockets, programs, the PIN, secrets for joining the
 /// cluster, and tokens that a platform renews. Keys in a list have only their last name.
-const LEFT_OUT: [&str; 19] = [
+const LEFT_OUT: [&str; 20] = [
     "api.admin_socket",
     "audit.directory",
     "backup.directory",
@@ -24,6 +24,7 @@ const LEFT_OUT: [&str; 19] = [
     "plugin_cmd",
     "recovery.audit_archive",
     "recovery.backup_file",
+    "recovery.new_recovery_key_file",
     "recovery.recovery_key_file",
     "token_path",
     "upstream.parent.workload_api_socket",

@@ -23,6 +23,10 @@ pub struct Recovery {
     pub backup_address: Option<String>,
     /// The key that opens a full backup.
     pub recovery_key_file: Option<PathBuf>,
+    /// The key that has replaced it.
+    pub new_recovery_key_file: Option<PathBuf>,
+    /// ID of a cluster that may still run, because a thief has it.
+    pub stolen_cluster: Option<String>,
     /// The changes from this time on are a mistake to undo.
     pub undo_from: Option<Timestamp>,
     /// The same for those before this time.
@@ -52,6 +56,9 @@ pub(super) fn read(file: &mut ConfigFile, cluster: &Cluster) -> Option<Recovery>
     let backup_address = file.optional("recovery.backup_address", text(1_024), "none", "Address of an object store whose newest backup this server restores, in place of `recovery.backup_file`.");
     super::backup::check_address(file, "recovery.backup_address", backup_address.as_deref());
     let recovery_key_file = file.optional("recovery.recovery_key_file", path(), "none", "File with the recovery key, for a full backup.");
+    let new_recovery_key_file = file.optional("recovery.new_recovery_key_file", path(), "none",
+        "If the recovery key was replaced after the backup: file with the current key, as `backup restore -newRecoveryKeyFile`. The file must exist.");
+    let stolen_cluster = file.optional("recovery.stolen_cluster", text(64), "none", "Continues although the cluster with this ID still runs, as `backup restore -stolenCluster` does.");
     let accept_new_roots = file.or("recovery.accept_new_roots", boolean(), "false", "Continues without a key for a root that hosts trust, as `backup restore -acceptNewRoots` does.");
     let undo_from = file.optional("recovery.undo_from", time(), "none", "Undoes the changes from this time on, as `backup restore -undoFrom` does.");
     let undo_until = file.optional("recovery.undo_until", time(), "none", "The same as `-undoUntil`.");
@@ -72,7 +79,7 @@ pub(super) fn read(file: &mut ConfigFile, cluster: &Cluster) -> Option<Recovery>
     if !cluster.peers.contains(&node) {
         file.report(NODE, format!("is {node}, which cluster.peers does not list; the other nodes would not find it"));
     }
-    Some(Recovery { cluster_id: cluster_id?, node, backup_file, backup_address, recovery_key_file, undo_from, undo_until, undo_actor, accept_new_roots, short_store, audit_archive, skip_replay, other_peers })
+    Some(Recovery { cluster_id: cluster_id?, node, backup_file, backup_address, recovery_key_file, new_recovery_key_file, stolen_cluster, undo_from, undo_until, undo_actor, accept_new_roots, short_store, audit_archive, skip_replay, other_peers })
 }
 
 fn time() -> Type<Timestamp> {

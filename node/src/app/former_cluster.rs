@@ -43,17 +43,22 @@ impl Former {
             }) => return Ok(None),
             object => object?,
         };
+        Ok(Self::of(&object, &map.key))
+    }
+
+    /// `key` is that of the bundle in the ConfigMap `object`.
+    fn of(object: &Value, key: &str) -> Option<Self> {
         let annotation = |name: &str| object["metadata"]["annotations"][name].as_str();
-        let has_bundle = object["data"][&map.key]
+        let has_bundle = object["data"][key]
             .as_str()
             .is_some_and(|pem| !pem.is_empty());
-        Ok(annotation(CLUSTER_ID)
+        annotation(CLUSTER_ID)
             .or(has_bundle.then_some(UNKNOWN))
             .map(|id| Self {
                 id: id.to_owned(),
                 trust_domain: annotation(TRUST_DOMAIN).unwrap_or(UNKNOWN).to_owned(),
                 is_given_up: annotation(START_ANEW) == Some(id),
-            }))
+            })
     }
 
     pub(super) fn may_be(&self, cluster_id: &str) -> bool {
@@ -103,5 +108,61 @@ fn missing_key(config: &Config) -> Option<String> {
              chart's backup.existingSecret; for a test, set dev=true"
                 .to_owned()
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn former(annotations: &Value, bundle: &str) -> Option<Former> {
+        Former::of(
+            &json!({"metadata": {"annotations": annotations}, "data": {"bundle.crt": bundle}}),
+            "bundle.crt",
+        )
+    }
+
+    #[test]
+    fn of_empty_config_map_is_no_cluster() {
+        assert!(Former::of(&json!({}), "bundle.crt").is_none());
+        assert!(former(&json!({START_ANEW: "a"}), "").is_none());
+    }
+
+    #[test]
+    fn of_record_names_one_cluster() {
+        let found = former(&json!({CLUSTER_ID: "a", TRUST_DOMAIN: "example.org"}), "").unwrap();
+        assert!(found.may_be("a") && !found.may_be("b") && !found.is_given_up);
+        assert_eq!(found.trust_domain, "example.org");
+    }
+
+    #[test]
+    fn of_bundle_without_a_record_may_be_any_cluster() {
+        let found = former(&Value::Null, "pem").unwrap();
+        assert!(found.may_be("a") && !found.is_given_up);
+        assert!(
+            former(&json!({START_ANEW: UNKNOWN}), "pem")
+                .unwrap()
+                .is_given_up
+        );
+    }
+
+    fn any_value() -> impl Strategy<Value = Value> {
+        prop_oneof![
+            "[ab]?".prop_map(Value::from),
+            any::<Option<i64>>().prop_map(Value::from),
+            any::<Vec<bool>>().prop_map(Value::from),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn of_bundle_is_given_up_only_by_its_own_id(id in any_value(), anew in any_value(), other in any_value()) {
+            let found = former(&json!({CLUSTER_ID: id, START_ANEW: anew, TRUST_DOMAIN: other}), "pem").unwrap();
+            prop_assert_eq!(found.is_given_up, id.is_string() && id == anew);
+            prop_assert!(former(&other, "pem").is_some_and(|found| !found.is_given_up));
+            prop_assert!(Former::of(&other, "bundle.crt").is_none());
+        }
     }
 }

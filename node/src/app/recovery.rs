@@ -21,7 +21,7 @@ use super::former_cluster::Former;
 use super::host::Host;
 use super::node::{Node, load_or_create_record};
 use super::signals::StopSignals;
-use crate::backup::{self, Backup, Checked, Input, Options, Renewed};
+use crate::backup::{self, Backup, Input, NextKey, Options, Renewed};
 
 /// Who a new epoch records as its cause.
 const BY: &str = "[recovery] in the configuration";
@@ -136,10 +136,15 @@ fn begin(
         )
     };
     let key_file = recovery.recovery_key_file.as_ref();
+    let new_key = recovery
+        .new_recovery_key_file
+        .as_ref()
+        .map(read_key)
+        .transpose()?;
     if let Some(source) = source(recovery) {
         let wanted = backup::Wanted {
             before_s: recovery.undo_from.map(|from| from.seconds()),
-            newer_key: None,
+            newer_key: new_key,
         };
         let backup = Backup::open(Input::File(source), &wanted, || {
             read_key(key_file.context("a full backup needs recovery.recovery_key_file; the chart sets it from recovery.existingSecret")?)
@@ -148,7 +153,12 @@ fn begin(
             tracing::warn!("[recovery] {warning}");
         }
         let restore = backup.check_for_server(config, options)?;
-        keep_current_key(config, &restore.checked, Some(&backup))?;
+        let next = NextKey {
+            config,
+            backup: Some(&backup),
+            checked: &restore.checked,
+        };
+        set_next_key(&next, wanted.newer_key.as_ref())?;
         return restore.run(config, lock, BY.to_owned());
     }
     let survivor = backup::Recovery::look_locked(config, lock)?;
@@ -163,25 +173,22 @@ fn begin(
         options,
         key_file.map(read_key).transpose()?.as_ref(),
     )?;
-    keep_current_key(config, &checked, None)?;
+    let next = NextKey {
+        config,
+        backup: None,
+        checked: &checked,
+    };
+    set_next_key(&next, new_key.as_ref())?;
     Ok(survivor.run(config, checked, BY.to_owned())?)
 }
 
-/// Nobody can be asked for a new recovery key here. So after a replacement the cluster has none, and `status` says so.
-fn keep_current_key(
-    config: &Config,
-    checked: &Checked,
-    backup: Option<&Backup>,
-) -> anyhow::Result<()> {
-    let folder = Folder::of(&config.data_dir);
-    let opening = backup
-        .filter(|backup| !backup.is_key_replaced)
-        .and_then(|backup| backup.key.as_ref());
-    match folder.any_key().ok().flatten() {
-        Some(own) if checked.replay.has_replaced(&own.id()) => Ok(folder.remove_key()?),
-        None if let Some(key) = opening.filter(|key| !checked.replay.has_replaced(&key.id())) => {
-            folder.set_key(&key.writer_key("", 1))
-        }
-        _ => Ok(()),
-    }
+/// No key is created here, because its only copy would be on this server.
+fn set_next_key(next: &NextKey<'_>, new_key: Option<&RecoveryKey>) -> anyhow::Result<()> {
+    let key = match new_key {
+        Some(key) => Some(next.replaced_by(key).context("new_recovery_key_file")?),
+        None => next.kept()?,
+    };
+    key.map_or(Ok(()), |key| {
+        Folder::of(&next.config.data_dir).set_key(&key)
+    })
 }

@@ -76,6 +76,7 @@ impl Options {
                 actor: recovery.undo_actor.clone(),
             },
             accept_new_roots: recovery.accept_new_roots,
+            stolen_cluster: recovery.stolen_cluster.clone(),
             standing_by,
             ..Self::default()
         }
@@ -199,8 +200,8 @@ fn refuse_beside_former_cluster(baseline: Baseline<'_>, options: &Options) -> an
     match super::block_on(async { anyhow::Ok(probe.await) })? {
         Some(running) if options.stolen_cluster.as_ref() != Some(&running.id) => bail!(
             "nothing was changed, because the cluster {id} still runs with a quorum at {}, and two clusters would sign. Stop its \
-             servers first. If a thief has them, add -stolenCluster {id}, and run `chancery rotate -compromised` afterwards. For an \
-             exercise, use `chancery init -restore FILE -drill`",
+             servers first. If a thief has them, add -stolenCluster {id} (in [recovery]: stolen_cluster), and run `chancery rotate \
+             -compromised` afterwards. For an exercise, use `chancery init -restore FILE -drill`",
             running.address,
             id = chancery_base::printable(&running.id),
         ),

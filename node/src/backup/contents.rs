@@ -56,6 +56,8 @@ pub(crate) struct Backup {
 #[serde(default)]
 pub(crate) struct Manifest {
     format: u32,
+    /// [`WriterKey::generation`] of its key. Missing in older backups.
+    key_generation: Option<u64>,
     /// By their paths in the settings.
     pub(crate) files: BTreeMap<String, NamedFile>,
     /// What a restore needs from elsewhere.
@@ -102,11 +104,17 @@ fn missing_copies(facts: &Facts, files: &Files) -> Vec<String> {
 impl Backup {
     /// Reads the files after the state, so that it has the key of each authority. A named file that cannot be
     /// read is only noted, because the rest is still worth having.
-    pub(crate) fn collect(config: &Config, peer_key: &[u8], state: File) -> anyhow::Result<Self> {
+    pub(crate) fn collect(
+        config: &Config,
+        peer_key: &[u8],
+        key: &WriterKey,
+        state: File,
+    ) -> anyhow::Result<Self> {
         let mut settings = config.to_table();
         let mut files = Files::new();
         let mut manifest = Manifest {
             format: FORMAT,
+            key_generation: Some(key.generation),
             lacks: lacks(config),
             ..Manifest::default()
         };
@@ -241,6 +249,15 @@ impl Backup {
             .origin
             .as_ref()
             .map_or(0, |origin| origin.created_at_ms.div_euclid(1_000))
+    }
+
+    /// For the key that has opened it. Generations are Unix times, and that key was the current one when the backup was saved.
+    pub(super) fn writer_key(&self) -> Option<WriterKey> {
+        let generation = self
+            .manifest
+            .key_generation
+            .unwrap_or(self.saved_at().unsigned_abs());
+        self.key.as_ref().map(|key| key.writer_key("", generation))
     }
 
     pub(super) fn state(&self) -> io::Result<&File> {

@@ -27,9 +27,9 @@ pub(crate) struct Wanted {
     pub(crate) newer_key: Option<RecoveryKey>,
 }
 
-struct Search<'a> {
-    store: Store,
-    key: &'a RecoveryKey,
+struct Search<F> {
+    /// Fetches and decrypts a backup. The outer error is the store's, and the inner one the object's.
+    open: F,
     /// Of one cluster and this key, the highest log position first.
     objects: Vec<Object>,
     tried: BTreeSet<String>,
@@ -42,7 +42,7 @@ pub(super) async fn fetch(
     key: &RecoveryKey,
     wanted: &Wanted,
 ) -> anyhow::Result<Backup> {
-    let store = Store::new(&if address.is_object() {
+    let store = Store::for_reading(&if address.is_object() {
         address.parent()
     } else {
         address.clone()
@@ -78,7 +78,8 @@ pub(super) async fn fetch(
             key.id()
         );
         let unread = format!(
-            "the newest events at {address} are for the recovery key {newer}. To apply them, restore with that key as -newRecoveryKeyFile"
+            "the newest events at {address} are for the recovery key {newer}. To apply them, restore with that key as -newRecoveryKeyFile \
+             (in [recovery]: new_recovery_key_file)"
         );
         ensure!(
             has_key || address.is_object(),
@@ -90,9 +91,14 @@ pub(super) async fn fetch(
         address.is_object() || one.name.kind != Kind::Backup || is_wanted_backup(one, wanted)
     });
     objects.sort_by_key(|object| std::cmp::Reverse((object.name.log_index, object.stored_ms)));
+    let open = async |object: &Object| {
+        let mut file = super::temporary_file()?;
+        store.get(object, &file).await?;
+        file.rewind()?;
+        Ok(Backup::decrypt(&object.address.to_string(), file, key))
+    };
     let mut search = Search {
-        store,
-        key,
+        open,
         objects,
         tried: BTreeSet::new(),
         warnings,
@@ -112,7 +118,8 @@ pub(super) async fn fetch(
         let backups = others.iter().filter(|one| is_wanted_backup(one, wanted));
         let advice = backups.max_by_key(|one| one.stored_ms).map(|one| {
             format!(
-                "Pass the key {} as -recoveryKeyFile, and this one as -newRecoveryKeyFile.",
+                "Pass the key {} as -recoveryKeyFile, and this one as -newRecoveryKeyFile (in [recovery]: recovery_key_file \
+                 and new_recovery_key_file).",
                 one.name.key_id
             )
         });
@@ -123,7 +130,7 @@ pub(super) async fn fetch(
     let index = backup.survey.applied.index;
     let newer = wanted.newer_key.iter().map(|key| (key, &others));
     for (key, objects) in [(key, &search.objects)].into_iter().chain(newer) {
-        let damage = add_logs(&search.store, objects, key, index, &mut backup.logs).await?;
+        let damage = add_logs(&store, objects, key, index, &mut backup.logs).await?;
         search.warnings.extend(damage);
     }
     backup.warnings = search.warnings;
@@ -157,7 +164,7 @@ pub(super) async fn later_logs(
     let address: &Address = &address
         .parse()
         .map_err(|why| anyhow::anyhow!("backup.store {why}"))?;
-    let store = Store::new(address)?;
+    let store = Store::for_reading(address)?;
     let listed = tokio::time::timeout(LIST_LIMIT, store.list()).await;
     let mut objects = match listed
         .map_err(anyhow::Error::from)
@@ -186,7 +193,7 @@ pub(super) async fn later_logs(
         };
         format!(
             "nothing was changed, because {address} has events that this server lacks, such as locks. To apply them, {advice}. To lose \
-             them, pass -skipReplay"
+             them, pass -skipReplay (in [recovery]: skip_replay)"
         )
     })?;
     add_logs(&store, &objects, key, index, logs).await
@@ -258,7 +265,7 @@ async fn later_cluster(address: &Address, own: impl Iterator<Item = &Object>) ->
         return None;
     }
     // The credentials may allow only the chosen folder.
-    let all = Store::new(&all_clusters).ok()?.list().await.ok()?;
+    let all = Store::for_reading(&all_clusters).ok()?.list().await.ok()?;
     let newest = all.iter().max_by_key(|one| one.stored_ms)?;
     (newest.name.cluster_id != last.name.cluster_id).then(|| {
         format!(
@@ -269,7 +276,7 @@ async fn later_cluster(address: &Address, own: impl Iterator<Item = &Object>) ->
     })
 }
 
-impl Search<'_> {
+impl<F: AsyncFn(&Object) -> anyhow::Result<anyhow::Result<Backup>>> Search<F> {
     fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Object> {
         self.objects
             .iter()
@@ -359,10 +366,7 @@ impl Search<'_> {
             if !self.tried.insert(address.clone()) {
                 continue;
             }
-            let mut file = super::temporary_file()?;
-            self.store.get(&object, &file).await?;
-            file.rewind()?;
-            let why = match Backup::decrypt(&address, file, self.key) {
+            let why = match (self.open)(&object).await? {
                 Err(error) => format!("{:#}", error.root_cause()),
                 Ok(backup)
                     if (
@@ -382,3 +386,6 @@ impl Search<'_> {
         Ok(None)
     }
 }
+
+#[cfg(test)]
+mod tests;

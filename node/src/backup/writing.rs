@@ -87,7 +87,7 @@ impl Writing<'_> {
         let config = self.config;
         let state = super::temporary_file()?;
         save(&state)?;
-        let backup = Backup::collect(config, &self.member.peer_key, state)?;
+        let backup = Backup::collect(config, &self.member.peer_key, key, state)?;
         ensure!(
             backup.survey.header.cluster_id == self.member.cluster_id,
             "the server at {} has another data directory; correct -config",

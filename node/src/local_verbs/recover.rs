@@ -12,10 +12,10 @@ use chancery_raft_store::migrate;
 use chancery_server_config::Config;
 
 use super::backup::print_renewed;
-use super::backup::recovery_key::{self, AfterRestore};
+use super::backup::recovery_key;
 use super::cluster::load_config;
 use super::operator;
-use crate::backup::{BackupError, Options, Recovery};
+use crate::backup::{BackupError, NextKey, Options, Recovery};
 
 /// Longest wait for a connection to another member's peer port.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
@@ -35,13 +35,14 @@ pub(super) fn run(verb: &ClusterRecover, host: &mut Host<'_>) -> anyhow::Result<
         key.as_ref(),
     )?;
     let folder = Folder::of(&config.data_dir);
-    let key = AfterRestore {
-        own: folder.any_key().ok().flatten(),
+    let next = NextKey {
+        config: &config,
         backup: None,
         checked: &checked,
-        flags: &verb.restore,
     };
-    let key = key.choose(verb.yes, &mut |text| Ok(host.err(text)?))?;
+    let key = recovery_key::after_restore(&next, &verb.restore, verb.yes, &mut |text| {
+        Ok(host.err(text)?)
+    })?;
     if !verb.yes {
         host.err(&recovery.rehearse(&config, checked)?.to_string())?;
         return Ok(());

@@ -20,9 +20,12 @@ files() {
     refuses hosts.pem set_up 1 init -trustDomain example.org -dryRun
     mv gone elsewhere
     lacks AGE-SECRET set_up 1 init -trustDomain example.org
-    test "$(stat -c %a 1/chancery.recovery-key)" = 600
-    mv 1/chancery.recovery-key old-key
+    test "$(stat -c %a 1.recovery-key)" = 600
+    mv 1.recovery-key 1/chancery.recovery-key
     start 1
+    eventually refuses 'node 1 still has /.*/1/chancery.recovery-key' at 1 status -check
+    mv 1/chancery.recovery-key old-key
+    eventually lacks recovery_key_on_server at 1 status
     at 1 invite server | set_up 2 join
     start 2
     eventually full 2 first
@@ -30,6 +33,7 @@ files() {
 
     refuses -replace chancery backup recovery-key -config 1/chancery.toml
     prints 'All servers use' chancery backup recovery-key -config 1/chancery.toml -replace -file key
+    eventually refuses 'node 1 still has /.*/key' at 1 status -check
     if grep -rl AGE-SECRET 1 2 ./*.log; then return 1; fi
     refuses 'recovery key' set_up 1 init -trustDomain example.org -recoveryKeyFile old-key
     sed 's/example.org/typo.org/' 2/chancery.toml >typo.toml

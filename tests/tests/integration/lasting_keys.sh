@@ -21,10 +21,9 @@ half_an_hour() {
 copy_disk() { cp -a "$1" "$2" && sed -i "s|$PWD/$1/|$PWD/$2/|" "$2/agent.toml"; }
 back_up() { chancery backup full -config 1/chancery.toml -directory backups; }
 restore() {
-    mv 1/chancery.recovery-key .
     stop 1
     rm -r 1
-    set_up 1 init -restore backups/*.age -recoveryKeyFile chancery.recovery-key
+    set_up 1 init -restore backups/*.age -recoveryKeyFile 1.recovery-key
     start 1
 }
 verifies_now() {

@@ -34,14 +34,13 @@ department() {
     host 2 till /shop
     mkdir backups
     chancery backup full -config 2/chancery.toml -directory backups
-    mv 2/chancery.recovery-key .
     eventually prints '"health"' at 1 cluster children -output json
     stop 2
     rm -r 2
     # The successor must first report after the last record of the lost cluster.
     eventually prints '"health": ?"unknown"' at 1 cluster children -output json
 
-    prints 'chancery invite department shop' set_up 2 init -restore backups/*.age -recoveryKeyFile chancery.recovery-key
+    prints 'chancery invite department shop' set_up 2 init -restore backups/*.age -recoveryKeyFile 2.recovery-key
     launch 2
     eventually refuses upstream_failing at 2 status -check
     at 1 invite department shop | chancery join -dir 2

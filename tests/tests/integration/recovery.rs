@@ -219,7 +219,23 @@ fn server_run_config_with_another_digest_is_refused() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn verbs_of_a_stopped_node_expand_variables_and_read_standard_input() -> anyhow::Result<()> {
     let cluster = start(1)?;
-    let backup = save(&cluster, &cluster.nodes()[0])?;
+    let node = &cluster.nodes()[0];
+    let tokens = [
+        cluster.token(node).await?,
+        cluster.token_for(node, Some("/alias")).await?,
+    ];
+    let backup = save(&cluster, node)?;
+    let mut rows = String::new();
+    chancery_raft_store::snapshot::decode(File::open(&backup)?, |_, frame| {
+        for (key, value) in frame {
+            rows += &String::from_utf8_lossy(&[key, value.unwrap_or_default()].concat());
+        }
+        Ok(())
+    })?;
+    ensure!(
+        rows.contains("/alias") && !tokens.iter().any(|token| rows.contains(token)),
+        "the backup has a usable token"
+    );
     stop(&cluster).await?;
     let folder = cluster.dir();
     let config = format!(

@@ -11,6 +11,14 @@ restore_on() { set_up "$1" init -restore backups/*.age -recoveryKeyFile key "${@
 leave() { stop 1 && chancery cluster rejoin -config 1/chancery.toml -yes; }
 authority() { at 1 localauthority x509 show | awk -v title="$1" '$0 ~ "^" title { found = 1 } found && /Authority ID/ { print $3; exit }'; }
 begin() { first -recoveryKeyFile key && host 1 web ''; }
+cluster_id() { at "$1" cluster status -output json | grep -oP '"cluster_id": ?"\K[^"]+' | sed -n 1p; }
+# Replaces the section [recovery] of a server.
+section() { # the server, the cluster, more lines
+    local own="'127.0.0.1:$((PORT + 3 * $1 + 1))'"
+    sed -i '/^\[cluster\]/,/^$/d; /^\[recovery\]/,$d' "$1/chancery.toml"
+    printf '%s\n' '[cluster]' "peers = [$own]" '' '[recovery]' "cluster_id = '$2'" "node = $own" "${@:3}" >>"$1/chancery.toml"
+}
+run() { timeout 100 chancery run -config "$1/chancery.toml"; }
 # The backup has the next CA as prepared. It signs afterwards, and the host renews under it.
 save_and_change_ca() {
     at 1 localauthority x509 prepare
@@ -38,7 +46,7 @@ withdrawals() {
     at 1 entry delete -entryID again
     at 1 entry create -parentID "$S/web" -spiffeID "$S/again" -selector "unix:uid:$UID"
     at 1 entry update -entryID moved -parentID "$S/web" -spiffeID "$S/moved" -selector unix:uid:4711
-    at 1 entry update -entryID narrowed -parentID "$S/web" -spiffeID "$S/narrowed" -selector "unix:uid:$UID" -dns b.test -dns c.test
+    at 1 entry update -entryID narrowed -parentID "$S/web" -spiffeID "$S/narrowed" -selector "unix:uid:$UID" -dns b.test -dns c.test -x509SVIDTTL 600
     entry newer
     stop old
     at 1 agent evict -spiffeID old
@@ -63,6 +71,7 @@ withdrawals() {
     eventually lacks '/(deleted|moved|newer)$' fetch web
     prints '/again$' fetch web
     prints 'b\.test' at 1 entry show -entryID narrowed
+    prints 'X509-SVID TTL *: 600' at 1 entry show -entryID narrowed
     lacks 'Admin|[ac]\.test' at 1 entry show -entryID narrowed
     fails is_signed_for old
     lacks deployer at 1 role list
@@ -93,6 +102,9 @@ mistake() {
 
 set_aside_and_new_key() {
     begin
+    chancery backup recovery-key -writerKeyFile replaced.writer -file key
+    local replaced
+    replaced=$(grep -oP 'recovery key \K\w+' key)
     save_and_change_ca
     at 1 lock -host web -reason stolen
     chancery backup recovery-key -replace -config 1/chancery.toml -file current
@@ -108,6 +120,37 @@ set_aside_and_new_key() {
     save later
     fails chancery backup verify -file later/*.age -recoveryKeyFile key
     chancery backup verify -file later/*.age -recoveryKeyFile current
+
+    # As in the chart, where a Secret still has the replaced key.
+    local cluster old=(backups/*.age) new=(later/*.age)
+    printf '%s\n' '[backup]' "key_file = '$PWD/replaced.writer'" >>1/chancery.toml
+    cluster=$(cluster_id 1)
+    stop 1
+    rm 1/chancery.data/full-backup/key
+    local settings=("backup_file = '$PWD/${old[0]}'" "recovery_key_file = '$PWD/key'" 'accept_new_roots = true')
+    section 1 "$cluster" "${settings[@]}"
+    refuses 'was replaced later.*new_recovery_key_file' run 1
+    section 1 "$cluster" "${settings[@]}" "new_recovery_key_file = '$PWD/current'"
+    : >1.log
+    start 1
+    writes_for_current_key 1
+
+    # On an empty volume, only the backup shows that its key is the newer one.
+    stop 1
+    rm -r 1/chancery.data/*
+    section 1 "$cluster" "backup_file = '$PWD/${new[0]}'" "recovery_key_file = '$PWD/current'"
+    start 1
+    at 1 invite server | set_up 2 join
+    printf '%s\n' '[backup]' "key_file = '$PWD/replaced.writer'" >>2/chancery.toml
+    start 2
+    writes_for_current_key 2
+    fails grep "event=.recovery_key.*$replaced" 1.log 2.log
+}
+writes_for_current_key() {
+    eventually grep -q 'event=.recovery_key' "$1.log"
+    mkdir "by-$1"
+    chancery backup full -config "$1/chancery.toml" -directory "by-$1"
+    chancery backup verify -file "by-$1"/*.age -recoveryKeyFile current
 }
 
 beside_the_cluster() {
@@ -132,15 +175,26 @@ beside_the_cluster() {
     roots 4 1
     prints 'no recovery key' at 4 status
 
+    stop 4
+    section 3 "$running"
+    refuses 'still runs with a quorum.*stolen_cluster' run 3
+    section 3 "$running" "stolen_cluster = '$running'"
+    start 3
+    # Without a quorum, server 1 finds the new cluster at the address of a member.
+    at 1 healthcheck
     stop 2
-    stop 1
-    chancery cluster recover -config 3/chancery.toml -yes
+    eventually grep "cluster $running, which was restored or recovered as cluster $(cluster_id 3)" 1.log
+    fails wait "${PID[1]}"
+    stop 3
+    chancery cluster recover -config 2/chancery.toml -yes
 }
 
 lost_keys() {
     begin
     cp -a 1/chancery.keys older
     at 1 rotate -kind x509
+    local cluster
+    cluster=$(cluster_id 1)
     at 1 backup save -file state.backup
     at 1 bundle show >bundle.pem
     stop 1
@@ -148,7 +202,11 @@ lost_keys() {
     launch 1
     eventually refuses root_key_lost at 1 status -check
     cmp bundle.pem <(at 1 bundle show)
-    leave
+    stop 1
+    refuses 'Nothing was changed.*-acceptNewRoots' chancery cluster recover -config 1/chancery.toml -yes
+    section 1 "$cluster"
+    refuses 'Nothing was changed.*accept_new_roots' run 1
+    chancery cluster rejoin -config 1/chancery.toml -yes
     refuses 'acceptNewRoots' restore -file state.backup
 
     # The key of the former root is enough, because hosts still trust it.

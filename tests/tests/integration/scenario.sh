@@ -12,7 +12,8 @@ echo 'storage = { reserve_mib = 0, min_free_mib = 16 }' >extra
 
 at() { chancery "${@:2}" -socketPath "$PWD/$1/admin.sock"; }
 as() { XDG_CONFIG_HOME="$PWD/$1" chancery "${@:2}"; }
-set_up() { chancery "${@:2}" -dir "$1" -address 127.0.0.1 -port $((PORT + 3 * $1)) -extraConfig extra; }
+set_up() { chancery "${@:2}" -dir "$1" -address 127.0.0.1 -port $((PORT + 3 * $1)) -extraConfig extra && take_key "$1"; }
+take_key() { [ ! -e "$1/chancery.recovery-key" ] || mv "$1/chancery.recovery-key" "$1.recovery-key"; }
 launch() { chancery run -config "$1/chancery.toml" >>"$1.log" 2>&1 </dev/null & PID[$1]=$!; }
 start() { launch "$1" && eventually at "$1" healthcheck; }
 stop() { kill "${PID[$1]}" 2>/dev/null || true; wait "${PID[$1]}" || true; unset "PID[$1]"; }

@@ -133,7 +133,7 @@
     dev: false
     production: false
     backup: {existingSecret: '', store: ''}
-    recovery: {existingSecret: '', acceptNewRoots: false}
+    recovery: {existingSecret: '', newKeySecret: '', stolenCluster: '', acceptNewRoots: false}
     image:
       architectures: {server: [], agent: []}
     externalAddress: ''

@@ -248,6 +248,14 @@ groups:
           summary: "A server has failed for a minute to send its backup or its admin log to the object store."
           description: "Check `backup.store`, the credentials and the store. The server tries again by itself."
           runbook_url: docs/runbooks/back-up-and-restore.md#back-up
+      - alert: ChanceryRecoveryKeyOnServer
+        expr: max by (job) (chancery_condition{name="recovery_key_on_server"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The file to which a command wrote the recovery key is still on a server. It would be lost with the server, and it lets a thief read the backups."
+          description: "Store the key apart from the servers and their backups, and delete the file."
+          runbook_url: docs/runbooks/back-up-and-restore.md#back-up
       - alert: ChanceryBackupFailed
         expr: max by (job) (chancery_condition{name="backup_failed"}) == 1
         for: 5m

@@ -19,6 +19,12 @@ recovery:
   {{- if $values.existingSecret }}
   recovery_key_file: /run/secrets/chancery/recovery-key
   {{- end }}
+  {{- if $values.newKeySecret }}
+  new_recovery_key_file: /run/secrets/chancery/new-recovery-key
+  {{- end }}
+  {{- with $values.stolenCluster }}
+  stolen_cluster: {{ quote . }}
+  {{- end }}
   accept_new_roots: {{ $values.acceptNewRoots | default false }}
   short_store: {{ $values.shortStore | default false }}
   {{- with untilStep 3 (int .Values.server.replicas) 1 }}

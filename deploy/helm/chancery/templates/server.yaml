@@ -162,6 +162,9 @@ spec:
               {{- with and .Values.recovery.clusterID .Values.recovery.existingSecret }}
               - secret: {name: {{ quote . }}, items: [{key: recovery-key, path: recovery-key}]}
               {{- end }}
+              {{- with and .Values.recovery.clusterID .Values.recovery.newKeySecret }}
+              - secret: {name: {{ quote . }}, items: [{key: recovery-key, path: new-recovery-key}]}
+              {{- end }}
         - {name: chancery-tmp, emptyDir: {}}
         - name: admin-socket
           emptyDir: {medium: Memory, sizeLimit: 1Mi}

@@ -43,6 +43,10 @@ kinds! {
         meaning: "A server has failed for a minute to send its backup or its admin log to the object store.",
         remedy: "Check `backup.store`, the credentials and the store. The server tries again by itself.",
         runbook: "runbooks/back-up-and-restore.md#back-up";
+    RECOVERY_KEY_ON_SERVER: "recovery_key_on_server", Critical,
+        meaning: "The file to which a command wrote the recovery key is still on a server. It would be lost with the server, and it lets a thief read the backups.",
+        remedy: "Store the key apart from the servers and their backups, and delete the file.",
+        runbook: "runbooks/back-up-and-restore.md#back-up";
     BACKUP_FAILED: "backup_failed", Warning,
         meaning: "A server could not finish a backup, or could not record its time, within the last minute.",
         remedy: "Check the server's log, and repeat the backup.",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chancery_http_client::{Client, Request};
+use chancery_http_client::{Client, ErrorKind, Request};
 use http_body_util::BodyExt as _;
 use object_store::ClientOptions;
 use object_store::client::{
@@ -46,6 +46,7 @@ impl HttpService for Connector {
             .map_err(|error: url::ParseError| HttpError::new(HttpErrorKind::Request, error))?;
         let body = body.collect().await?.to_bytes();
         let is_short = body.len() < 1 << 20 && !head.headers.contains_key(http::header::RANGE);
+        let is_read = head.method == http::Method::GET;
         let request = Request::new(head.method, url)
             .headers(head.headers)
             .body(body);
@@ -57,8 +58,24 @@ impl HttpService for Connector {
                 TIME_LIMIT
             }))
             .await;
-        Ok(response
-            .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?
-            .map(Into::into))
+        let failed = |error: chancery_http_client::Error| {
+            // The library repeats only the first kind.
+            let kind = match is_read && is_transient(&error.kind) {
+                true => HttpErrorKind::Interrupted,
+                false => HttpErrorKind::Unknown,
+            };
+            HttpError::new(kind, error)
+        };
+        Ok(response.map_err(failed)?.map(Into::into))
     }
+}
+
+fn is_transient(kind: &ErrorKind) -> bool {
+    matches!(
+        kind,
+        ErrorKind::Connect(_)
+            | ErrorKind::Incomplete(_)
+            | ErrorKind::Timeout(_)
+            | ErrorKind::Throttled(_)
+    )
 }

@@ -19,6 +19,8 @@ pub use self::name::{Kind, Name};
 const PART_BYTES: u64 = 8 << 20;
 /// Most objects below an address.
 const LISTED_MAX: usize = 2_000_000;
+/// How often a failed read is repeated, besides the quick attempts of the HTTP client.
+const READ_RETRIES: usize = 4;
 
 /// A connection to a store. The credentials come from the `AWS_` variables, or from the platform.
 pub struct Store {
@@ -40,17 +42,29 @@ pub struct Object {
 }
 
 impl Store {
-    /// Does not connect yet.
+    /// For a restore, which repeats requests that fail. Does not connect yet.
     ///
     /// # Errors
     /// The variables are invalid.
-    pub fn new(address: &Address) -> anyhow::Result<Self> {
-        let mut builder = AmazonS3Builder::from_env()
+    pub fn for_reading(address: &Address) -> anyhow::Result<Self> {
+        Self::new(AmazonS3Builder::from_env(), address, READ_RETRIES)
+    }
+
+    /// A repeated request could write an object twice, so the sender tries again under another name.
+    pub(crate) fn for_writing(address: &Address) -> anyhow::Result<Self> {
+        Self::new(AmazonS3Builder::from_env(), address, 0)
+    }
+
+    fn new(
+        credentials: AmazonS3Builder,
+        address: &Address,
+        max_retries: usize,
+    ) -> anyhow::Result<Self> {
+        let mut builder = credentials
             .with_bucket_name(&address.bucket)
             .with_http_connector(connector::Connector::new())
-            // A repeated request could write an object twice.
             .with_retry(RetryConfig {
-                max_retries: 0,
+                max_retries,
                 ..RetryConfig::default()
             });
         if let Some(endpoint) = &address.endpoint {
@@ -135,5 +149,68 @@ impl Store {
             file.write_all(&part.with_context(|| format!("cannot fetch {}", object.address))?)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::io::{BufRead as _, BufReader};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    const PATH: &str = "c/backup-1-node1-k-d-r.age";
+
+    /// Before each answer it fails three times, which uses up the attempts of the HTTP client.
+    fn failing_store(failure: &'static str, answers: [String; 2]) -> Address {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = format!("http://{}/bucket", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for response in answers
+                .iter()
+                .flat_map(|answer| [failure, failure, failure, answer])
+            {
+                let (mut stream, _) = listener.accept().unwrap();
+                BufReader::new(&stream)
+                    .lines()
+                    .find(|line| line.as_ref().unwrap().is_empty());
+                stream.write_all(response.as_bytes()).unwrap();
+            }
+        });
+        address.parse().unwrap()
+    }
+
+    fn response(head: &str, body: &str) -> String {
+        format!(
+            "HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        )
+    }
+
+    #[tokio::test]
+    async fn list_and_get_continue_after_errors_and_broken_connections() {
+        let list = format!(
+            "<ListBucketResult><Contents><Key>{PATH}</Key><Size>3</Size>\
+             <LastModified>2027-01-31T12:00:00Z</LastModified></Contents></ListBucketResult>"
+        );
+        let part = "206 Partial Content\r\ncontent-range: bytes 0-2/3\r\netag: \"a\"\r\nlast-modified: Sun, 31 Jan 2027 12:00:00 GMT";
+        for failure in [
+            "HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
+            "",
+        ] {
+            let address =
+                failing_store(failure, [response("200 OK", &list), response(part, "abc")]);
+            let credentials = AmazonS3Builder::new()
+                .with_access_key_id("a")
+                .with_secret_access_key("b");
+            let store = Store::new(credentials, &address, READ_RETRIES).unwrap();
+            let mut bytes = Vec::new();
+            store
+                .get(&store.list().await.unwrap()[0], &mut bytes)
+                .await
+                .unwrap();
+            assert_eq!(bytes, b"abc");
+        }
     }
 }

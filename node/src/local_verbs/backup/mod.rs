@@ -119,14 +119,14 @@ pub(super) fn restore(verb: &BackupRestore, host: &mut Host<'_>) -> anyhow::Resu
     let restore =
         backup.check_for_server(&config, &Options::of_flags(&verb.restore, host.now_unix_s))?;
     let folder = Folder::of(&config.data_dir);
-    let own = folder.any_key().ok().flatten();
-    let key = recovery_key::AfterRestore {
-        own,
+    let next = backup::NextKey {
+        config: &config,
         backup: Some(&backup),
         checked: &restore.checked,
-        flags: &verb.restore,
     };
-    let key = key.choose(lock.is_some(), &mut |text| Ok(host.err(text)?))?;
+    let key = recovery_key::after_restore(&next, &verb.restore, lock.is_some(), &mut |text| {
+        Ok(host.err(text)?)
+    })?;
     let Some(lock) = lock else {
         host.err("This is a dry run. A restore would report:\n")?;
         return print_report(&restore.rehearse(&config)?, format, host);

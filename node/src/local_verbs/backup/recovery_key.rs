@@ -13,7 +13,7 @@ use chancery_admin_client::{Format, Host};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{Member, StatusRequest};
 use chancery_backup::{Folder, RecoveryKey, WriterKey};
-use chancery_base::environment::{self, Stopwatch};
+use chancery_base::environment::Stopwatch;
 use chancery_base::package;
 use chancery_base::process::keep_memory_off_disk;
 use chancery_base::secret_file::SecretFile;
@@ -21,7 +21,7 @@ use chancery_commands::{BackupRecoveryKey, RestoreFlags};
 use chancery_server_config::Config;
 use zeroize::Zeroizing;
 
-use crate::backup::{Backup, Checked, Wanted};
+use crate::backup::{NextKey, Wanted};
 use crate::local_verbs::cluster::load_config;
 
 const FILE_NAME: &str = "chancery.recovery-key";
@@ -76,6 +76,9 @@ pub(in crate::local_verbs) fn create(
         .saturating_add(1)
         .max(host.now_unix_s.unsigned_abs());
     folder.set_key(&key.writer_key(&cluster_id, generation))?;
+    if let Some(file) = file.as_ref().filter(|file| !chancery_cli::is_stdout(file)) {
+        folder.note_recovery_key_file(file)?;
+    }
     if !old_id.is_empty() {
         let text = format!("Existing backups still need the previous key, {old_id}.\n");
         host.report_on(file.as_deref(), &text)?;
@@ -138,58 +141,33 @@ pub(in crate::local_verbs) fn wanted(flags: &RestoreFlags, now: i64) -> anyhow::
     })
 }
 
-/// Chooses the key for the backups of a restored or recovered cluster.
-pub(in crate::local_verbs) struct AfterRestore<'a> {
-    /// The key that this server has.
-    pub(in crate::local_verbs) own: Option<WriterKey>,
-    pub(in crate::local_verbs) backup: Option<&'a Backup>,
-    pub(in crate::local_verbs) checked: &'a Checked,
-    pub(in crate::local_verbs) flags: &'a RestoreFlags,
-}
-
-impl AfterRestore<'_> {
-    /// Never returns a key that was replaced, because it may have leaked.
-    pub(in crate::local_verbs) fn choose(
-        self,
-        may_create: bool,
-        say: &mut dyn FnMut(&str) -> anyhow::Result<()>,
-    ) -> anyhow::Result<Option<WriterKey>> {
-        let opening = self.backup.and_then(|backup| backup.key.as_ref());
-        let is_replaced = |id: &str| {
-            self.checked.replay.has_replaced(id)
-                || opening.is_some_and(|key| key.id() == id)
-                    && self.backup.is_some_and(|backup| backup.is_key_replaced)
-        };
-        let Some(file) = &self.flags.new_recovery_key_file else {
-            let key = self.own.or(opening.map(|key| key.writer_key("", 1)));
-            if let Some(id) = key.as_ref().map(WriterKey::id).filter(|id| is_replaced(id)) {
-                bail!(
-                    "nothing was changed, because the recovery key {id} was replaced later, and may have leaked. Add \
-                     -newRecoveryKeyFile FILE with the current key; if FILE does not exist, a new key is written to it"
-                );
-            }
-            return Ok(key);
-        };
-        let key = match file.exists() {
-            true => read(Some(file))?,
-            false if !may_create => return Ok(None),
-            false => {
-                let key = RecoveryKey::generate();
-                say(&deliver(&key, Some(file), &mut std::io::sink())?)?;
-                key
-            }
-        };
-        ensure!(
-            !is_replaced(&key.id()),
-            "the recovery key in {} was replaced too; name the current one, or a new file",
-            file.display()
-        );
-        say(&format!(
-            "New backups are for the recovery key {}.\n",
-            key.id()
-        ))?;
-        Ok(Some(key.writer_key("", environment::now().unsigned_abs())))
-    }
+/// The key for the backups of a restored or recovered cluster. A missing `-newRecoveryKeyFile` gets a new key.
+pub(in crate::local_verbs) fn after_restore(
+    next: &NextKey<'_>,
+    flags: &RestoreFlags,
+    may_create: bool,
+    say: &mut dyn FnMut(&str) -> anyhow::Result<()>,
+) -> anyhow::Result<Option<WriterKey>> {
+    let Some(file) = &flags.new_recovery_key_file else {
+        return next.kept();
+    };
+    let key = match file.exists() {
+        true => read(Some(file))?,
+        false if !may_create => return Ok(None),
+        false => {
+            let key = RecoveryKey::generate();
+            say(&deliver(&key, Some(file), &mut std::io::sink())?)?;
+            key
+        }
+    };
+    let key = next
+        .replaced_by(&key)
+        .with_context(|| file.display().to_string())?;
+    say(&format!(
+        "New backups are for the recovery key {}.\n",
+        key.id()
+    ))?;
+    Ok(Some(key))
 }
 
 /// Writes a new key to a new file, or else into the returned text, which says what to do with it.

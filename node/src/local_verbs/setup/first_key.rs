@@ -72,5 +72,8 @@ pub(super) fn create(
             key
         }
     };
+    if let Some(file) = &file {
+        folder.note_recovery_key_file(file)?;
+    }
     folder.set_key(&key.writer_key(&member.cluster_id, 1))
 }

@@ -24,8 +24,8 @@ use super::{checks, existing, hsm_check, membership, start};
 use crate::app;
 use crate::backup::key_files::OpenKeys;
 use crate::backup::roots::Continuation;
-use crate::backup::{Backup, Input, Options, Purpose, ReplayReport};
-use crate::local_verbs::backup::recovery_key::{self, AfterRestore};
+use crate::backup::{Backup, Input, NextKey, Options, Purpose, ReplayReport};
+use crate::local_verbs::backup::recovery_key;
 use crate::local_verbs::operator;
 use crate::local_verbs::server::errors;
 
@@ -157,15 +157,15 @@ pub(super) fn run(verb: &Init, file: &Path, host: &mut Host<'_>) -> anyhow::Resu
     let mut key = None;
     if !verb.drill {
         note_older_root(machine, &backup, now)?;
-        let choice = AfterRestore {
-            own: None,
+        let next = NextKey {
+            config,
             backup: Some(&backup),
             checked: &restore.checked,
-            flags: &verb.checks,
         };
-        key = choice.choose(!machine.is_dry_run(), &mut |text| {
-            Ok(machine.say(text.trim_end())?)
-        })?;
+        key =
+            recovery_key::after_restore(&next, &verb.checks, !machine.is_dry_run(), &mut |text| {
+                Ok(machine.say(text.trim_end())?)
+            })?;
     }
     write_files(machine, &files, &draft)?;
     if is_restored {

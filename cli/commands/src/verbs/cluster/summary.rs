@@ -7,6 +7,7 @@ use chancery_admin_client::{CliError, Host, all_contexts, backups, output, text}
 use chancery_api::chancery::cluster::v1::StatusResponse;
 use chancery_api::chancery::host::v1::CountHostsRequest;
 use chancery_api::chancery::host::v1::hosts_client::HostsClient;
+use chancery_conditions::catalogue::consensus::RECOVERY_KEY_ON_SERVER;
 use serde::Serialize;
 use tonic::Code;
 
@@ -84,10 +85,9 @@ fn may_lack_quorum(status: &StatusResponse) -> bool {
     !status.ready
         || status.members.iter().any(|member| !member.reachable)
         || status.leader.is_none()
-        || status
-            .conditions
-            .iter()
-            .any(|condition| condition.severity == "critical")
+        || status.conditions.iter().any(|condition| {
+            condition.severity == "critical" && condition.name != RECOVERY_KEY_ON_SERVER.name
+        })
 }
 
 /// The numbers of hosts and of entries.
