@@ -8,7 +8,7 @@ use chancery_api::chancery::cluster::v1::{
 use chancery_api::chancery::department::v1::AttachRequest;
 use chancery_conditions::catalogue::authorities::PARENT_LOCKED_OUT;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::{Child, ChildHealth, Invited};
+use chancery_raft_store::model::{Child, ChildHealth, Invited, Rotations};
 use prost::Message as _;
 
 use crate::locks;
@@ -68,6 +68,10 @@ pub fn own(
             .is_some_and(|own| own.suspended),
         cluster_id: status.cluster_id,
         invited_people: invited_people(directory, now),
+        shut_out_node_ids: match directory.rotations().is_theft_unresolved() {
+            true => Vec::new(),
+            false => directory.rotations().stolen_nodes.clone(),
+        },
         bundle_sync_seconds,
         locks_digest: locks::digest_of(&locks::recorded(directory)),
         members: directory
@@ -267,6 +271,7 @@ pub fn differ_in_health(one: &[ClusterReport], other: &[ClusterReport]) -> bool 
             report.locks_digest,
             report.members.clone(),
             report.invited_people.clone(),
+            report.shut_out_node_ids.clone(),
             conditions,
         )
     };
@@ -328,6 +333,12 @@ fn bounded(reports: impl IntoIterator<Item = ClusterReport>) -> Vec<ClusterRepor
             .iter()
             .copied()
             .take(PEOPLE_MAX)
+            .collect(),
+        shut_out_node_ids: report
+            .shut_out_node_ids
+            .iter()
+            .copied()
+            .take(Rotations::STOLEN_MAX)
             .collect(),
         ..report
     };

@@ -179,7 +179,8 @@ fn is_online(host: &Host) -> bool {
         .is_some_and(|contact| contact.age_seconds <= SILENT_AFTER)
 }
 
-pub(crate) fn expires_at(agent: &Agent) -> i64 {
+/// The Unix second at which the last of an agent's SVIDs expires.
+pub fn expires_at(agent: &Agent) -> i64 {
     agent
         .pending
         .iter()

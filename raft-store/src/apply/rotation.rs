@@ -26,9 +26,12 @@ pub(super) fn begin(txn: &mut Txn<'_>, command: &BeginRotation) -> Ruling {
     let mut all = txn.rotations()?;
     let mut command = command.clone();
     let has_new_pin = command.pin_changed && all.owed.as_ref().is_some_and(|owed| owed.awaits_pin);
+    let was_owed = all.owed.is_some();
     if let Err(refusal) = settle_owed(txn, &mut all, &mut command)? {
         return Ok(Err(refusal));
     }
+    // The open rotation may have given its keys to the stolen server, and to the servers that joined through it.
+    let starts_over = has_new_pin || was_owed && all.owed.is_none();
     let command = &command;
     let resumed =
         |last: &Rotation| last.sequence == command.resumes && last.end() != RotationEnd::Cancelled;
@@ -51,7 +54,7 @@ pub(super) fn begin(txn: &mut Txn<'_>, command: &BeginRotation) -> Ruling {
         return Ok(Ok(Outcome::default()));
     }
     let mut rotation = match earlier {
-        Some(earlier) if command.resumes != 0 || earlier.covers(command) && !has_new_pin => {
+        Some(earlier) if command.resumes != 0 || earlier.covers(command) && !starts_over => {
             if command.reason() == RotationReason::Compromised && !earlier.is_after_theft() {
                 return Ok(Err(Refusal::NotFound));
             }

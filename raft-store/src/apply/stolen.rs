@@ -9,9 +9,6 @@ use crate::model::{Agent, DownstreamMember, MemberRole, OwedRotation, Rotations}
 use crate::store::StoreError;
 use crate::view::Txn;
 
-/// Most stolen members, and most cluster secrets, that are remembered.
-const REMEMBERED_MAX: usize = 64;
-
 /// A repeat only confirms members.
 pub(super) fn remove_member(txn: &mut Txn<'_>, command: &RemoveStolenMember) -> Ruling {
     let mut all = txn.rotations()?;
@@ -45,14 +42,18 @@ pub(super) fn remove_member(txn: &mut Txn<'_>, command: &RemoveStolenMember) -> 
     let mut all = txn.rotations()?;
     all.stolen_nodes.push(command.node_id);
     all.stolen_nodes
-        .drain(..all.stolen_nodes.len().saturating_sub(REMEMBERED_MAX));
+        .drain(..all.stolen_nodes.len().saturating_sub(Rotations::STOLEN_MAX));
     if !command.secret_sha256.is_empty() {
         add_missing(
             &mut all.stolen_secrets,
             std::slice::from_ref(&command.secret_sha256),
         );
-        all.stolen_secrets
-            .drain(..all.stolen_secrets.len().saturating_sub(REMEMBERED_MAX));
+        all.stolen_secrets.drain(
+            ..all
+                .stolen_secrets
+                .len()
+                .saturating_sub(Rotations::STOLEN_MAX),
+        );
     }
     let owed = owe(&mut all, &command.rotation);
     add_missing(&mut owed.node_ids, &[command.node_id]);
@@ -116,5 +117,6 @@ fn owe<'a>(all: &'a mut Rotations, begin: &BeginRotation) -> &'a mut OwedRotatio
     let owed = all.owed.get_or_insert_default();
     let earlier = std::mem::replace(&mut owed.begin, begin.clone());
     add_missing(&mut owed.begin.downstream, &earlier.downstream);
+    owed.begin.force_after = begin.force_after.or(earlier.force_after);
     owed
 }

@@ -43,6 +43,8 @@ pub struct OwedRotation {
 }
 
 impl Rotations {
+    /// Most stolen members, and most cluster secrets, that are remembered.
+    pub const STOLEN_MAX: usize = 64;
     const REMOVED_MAX: usize = 256;
 
     /// The rotation that has not ended.
@@ -53,6 +55,21 @@ impl Rotations {
     /// The open rotation, if it follows a theft.
     pub fn after_theft(&self) -> Option<&Rotation> {
         self.open().filter(|open| open.is_after_theft())
+    }
+
+    /// Whether a rotation after a theft is owed or open.
+    pub fn is_theft_unresolved(&self) -> bool {
+        self.owed.is_some() || self.after_theft().is_some()
+    }
+
+    /// Whether the owed or the open rotation gives this member no new keys until a person confirms it.
+    pub fn holds_back(&self, member: &Member) -> bool {
+        match &self.owed {
+            Some(owed) => !owed.begin.confirmed.contains(&ConfirmedServer::of(member)),
+            None => self
+                .after_theft()
+                .is_some_and(|open| !open.confirms(member)),
+        }
     }
 
     pub(crate) fn add_removed(&mut self, mut server: RemovedServer) {

@@ -1,8 +1,8 @@
 //! The record of a rotation. The model of trust runs whole rotations.
 
-use chancery_raft_store::command::{BeginRotation, EndRotation};
+use chancery_raft_store::command::{BeginRotation, EndRotation, RemoveStolenMember};
 use chancery_raft_store::model::AuthorityStatus::{Active, Revoked};
-use chancery_raft_store::model::{AuthorityKind, Goal, Rotation, RotationReason};
+use chancery_raft_store::model::{AuthorityKind, ConfirmedServer, Goal, Rotation, RotationReason};
 
 use super::authorities::{authority, begin, draft, name, record};
 use super::*;
@@ -89,4 +89,55 @@ fn cancel_rotation_works_only_until_the_new_key_signs() {
     assert_eq!(world.refused(end(&world, true)), Refusal::Conflict);
     world.ok(end(&world, false));
     assert!(!last(&world).is_open());
+}
+
+/// `lock -server` for a node that has left already.
+fn lock_server(rotation: &BeginRotation) -> Command {
+    Command::RemoveStolenMember(RemoveStolenMember {
+        node_id: 9,
+        rotation: rotation.clone(),
+        ..RemoveStolenMember::default()
+    })
+}
+
+fn after_theft() -> BeginRotation {
+    BeginRotation {
+        reason: RotationReason::Compromised.into(),
+        kinds: vec![AuthorityKind::X509.into()],
+        ..BeginRotation::default()
+    }
+}
+
+#[test]
+fn owed_rotation_replaces_the_keys_and_confirmations_of_the_open_one() {
+    let mut world = world();
+    let member = world.ask(|txn| txn.member(1)).unwrap();
+    let holds_back = |world: &World| world.ask(|txn| txn.rotations()).holds_back(&member);
+    world.ok(Command::BeginRotation(BeginRotation {
+        confirmed: vec![ConfirmedServer::of(&member)],
+        ..after_theft()
+    }));
+    prepare(&mut world, 2);
+    assert!(!holds_back(&world));
+
+    world.ok(lock_server(&after_theft()));
+    assert!(holds_back(&world));
+    world.ok(Command::BeginRotation(after_theft()));
+
+    assert!(holds_back(&world));
+    assert!(authority(&world, 2).compromised);
+}
+
+#[test]
+fn remove_stolen_member_repeated_keeps_force() {
+    let mut world = world();
+    world.ok(lock_server(&BeginRotation {
+        force_after: Some(5),
+        ..after_theft()
+    }));
+
+    world.ok(lock_server(&after_theft()));
+    world.ok(Command::BeginRotation(after_theft()));
+
+    assert!(last(&world).is_forced());
 }

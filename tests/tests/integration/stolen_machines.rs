@@ -13,6 +13,11 @@ fn lock_server_removes_a_member_and_replaces_the_keys() -> anyhow::Result<()> {
 }
 
 #[test]
+fn lock_server_with_a_shared_hsm_waits_for_the_pin_and_for_confirmations() -> anyhow::Result<()> {
+    run("stolen_machines.sh", "shared_hsm")
+}
+
+#[test]
 fn lock_server_of_a_department_asks_about_servers_that_joined_through_it() -> anyhow::Result<()> {
     run("stolen_machines.sh", "department_member")
 }
@@ -20,4 +25,9 @@ fn lock_server_of_a_department_asks_about_servers_that_joined_through_it() -> an
 #[test]
 fn lock_server_of_a_department_does_not_wait_for_the_stolen_server() -> anyhow::Result<()> {
     run("stolen_machines.sh", "without_force")
+}
+
+#[test]
+fn lock_server_of_an_isolated_department_waits_for_its_rotation() -> anyhow::Result<()> {
+    run("stolen_machines.sh", "isolated_department")
 }

@@ -27,9 +27,34 @@ host_lock() {
     eventually validate verifier "$(token_of verifier web)"
     fails as thief host list
     as responder host list
+
+    # After a restart, the server does not know the address of a host that is offline.
+    stop verifier; stop 1; start 1
+    refuses "No running server knows the host's address" at 1 lock -host verifier -reason test
+    prints '^verifier +locked' at 1 host list
+    as responder lock -host verifier -reason test
+}
+
+# Machine 5 tries to join by the cluster secret.
+launch_with_secret() {
+    local peers
+    peers=$(for n in 1 2 5; do printf "'127.0.0.1:%s', " $((PORT + 3 * n + 1)); done)
+    mkdir -p 5
+    cat >5/chancery.toml <<TOML
+trust_domain = "example.org"
+data_dir = "$PWD/5/data"
+api = { address = "127.0.0.1:$((PORT + 15))", admin_socket = "$PWD/5/admin.sock" }
+peer.address = "127.0.0.1:$((PORT + 16))"
+keys.backend = "memory"
+cluster.peers = [$peers]
+TOML
+    cat extra >>5/chancery.toml
+    launch 5
 }
 
 member() {
+    openssl rand -base64 32 >secret
+    echo "cluster.secret_file = '$PWD/secret'" >>extra
     first
     two_more
     host 1 web-1 ''
@@ -41,6 +66,8 @@ member() {
     at 1 invite admin rita -role responder | as rita login -invitation
     refuses 'still a member' as rita lock -server 3 -reason test
     prints 'Would remove node 3' at 1 lock -server 3 -reason test -dryRun
+    # The hosts on the machine come first. On loopback, they are only named.
+    grep -A 1 'not locked: web-1' out | grep -q 'Would remove node 3'
     trusted stolen
 
     refuses '-confirmServer 4' at 1 lock -server 3 -reason test -force -wait 1s
@@ -50,11 +77,46 @@ member() {
     fails trusted stolen
     lacks '^3 ' at 1 cluster members
     refuses invitation set_up 5 join -invitationFile planted
+    launch_with_secret
+    eventually grep 'a stolen server knew the cluster secret' 5.log
     eventually is_signed_for web-1
     verifies 2 after
     at 1 invite host later >line
     prints 'shut out already' at 1 lock -server 3 -reason test
     chancery-agent join -dir later-host -invitationFile line
+}
+
+# Node 2 joins through node 1, which is then stolen, and node 3 through node 2.
+shared_hsm() {
+    echo 'a PIN for tests' >pin
+    mkdir tokens stolen
+    echo "directories.tokendir = $PWD/tokens" >hsm.conf
+    export SOFTHSM2_CONF="$PWD/hsm.conf"
+    softhsm2-util --init-token --free --label ca --pin "$(cat pin)" --so-pin "$(cat pin)"
+    local hsm=(-hsm "pkcs11:token=ca?module-path=$MODULE" -pinFile pin)
+    local lock=(at 2 lock -server 1 -reason test) rotate=(at 2 rotate -compromised -force -wait 1s)
+    is_trusted() { openssl verify -CAfile <(at 2 bundle show) stolen/svid.pem; }
+    first "${hsm[@]}"
+    for n in 2 3; do at $((n - 1)) invite server | set_up "$n" join "${hsm[@]}"; start "$n"; done
+    eventually has_voters 1
+    at 1 x509 mint -spiffeID "$S/forged" -write stolen
+
+    refuses 'changed the PIN' "${lock[@]}"
+    grep -q -- '-confirmServer 3' out
+    eventually lacks '^1 ' at 2 cluster members
+    eventually prints stolen_server at 2 cluster status -output json
+    refuses '-confirmServer 3' "${rotate[@]}" -pinChanged
+    refuses PIN "${rotate[@]}" -confirmServer 3
+    is_trusted
+
+    # A repeat keeps the confirmation.
+    refuses 'changed the PIN' "${lock[@]}" -confirmServer 3
+    refuses 'changed the PIN' "${lock[@]}"
+    fails grep confirmServer out
+    "${rotate[@]}" -pinChanged
+    fails is_trusted
+    eventually lacks stolen_server at 2 cluster status -output json
+    at 3 x509 mint -spiffeID "$S/after"
 }
 
 department_member() {
@@ -97,9 +159,33 @@ without_force() {
     eventually at 1 lock -server shop/3 -reason test -dryRun
     refuses 'has never reached' at 1 lock -server shop/9 -reason test
     kill -STOP "${PID[4]}"
-    at 1 lock -server shop/3 -reason test -confirmServer 1 -confirmServer 2 -wait 5m
+    lock() { at 1 lock -server shop/3 -reason test -confirmServer 1 -confirmServer 2 -wait 5m -output json >locked; }
+    # The command waits 12 s for the removal, and on a busy machine the department needs longer to elect a leader.
+    lock 2>out || { grep 'rotation waits until its cluster has removed' out; eventually lock; }
+    python3 -m json.tool locked >/dev/null
     fails trusted stolen
     eventually is_signed_for till
+}
+
+# The parent keeps its keys, so the command has only the department's rotation to wait for.
+isolated_department() {
+    first
+    at 1 invite department lab -isolated | set_up 2 join
+    start 2
+    at 2 invite server | set_up 3 join
+    start 3
+    mkdir stolen
+    at 3 x509 mint -spiffeID "spiffe://$(at 2 cluster status -output json | sed -nE 's/.*"trust_domain": ?"([^"]*)".*/\1/p')/forged" -write stolen
+    is_trusted() { openssl verify -CAfile <(at 2 bundle show) stolen/svid.pem; }
+    eventually prints '^Would lock department:lab@' at 1 lock -server lab/2 -reason test -dryRun
+    name=$(awk '/^Would lock department/ { print $3 }' out)
+    # The department has removed the server before anybody knew of the theft.
+    at 2 cluster remove 2
+
+    refuses 'own cluster still trusts' at 1 lock -server "$name" -reason test -confirmServer 1 -wait 1s
+    is_trusted
+    at 1 lock -server "$name" -reason test -force -wait 1s
+    fails is_trusted
 }
 
 "$1"

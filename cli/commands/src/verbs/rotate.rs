@@ -34,7 +34,7 @@ pub(crate) struct Rotate {
     /// The keys may be stolen: they give no right from now on, and are revoked once their SVIDs are replaced. Ends all other sign-ins, and all invitations and tokens
     #[arg(long)]
     compromised: bool,
-    /// Confirms that the server with this node ID, which has joined or moved in the last week, is yours; may be repeated
+    /// Confirms that the server with this node ID, which the thief may have added or moved, is yours; may be repeated
     #[arg(long = "confirmServer", value_name = "NODE", requires = "compromised")]
     confirmed_servers: Vec<u64>,
     /// Confirms that the PIN of the HSM has changed since `lock -server`
@@ -206,7 +206,11 @@ pub(super) async fn watch_after_theft(
         wait.saturating_add(FORCED_TIME * u32::from(is_forced)),
     )
     .await?;
-    report(session, &progress, &command, is_forced)
+    // `lock -server` has printed its own document, and two would not be JSON.
+    match session.is_json() {
+        true => fail_unless_done(&progress, &command, is_forced),
+        false => report(session, &progress, &command, is_forced),
+    }
 }
 
 fn report(
@@ -216,17 +220,9 @@ fn report(
     is_forced: bool,
 ) -> Result<(), CliError> {
     let is_done = progress.end == "done";
-    let (done, left): (Vec<_>, Vec<_>) =
-        progress.kinds.iter().partition(|kind| kind.stage == "done");
-    let missing = |kind: &&api::KindProgress| {
-        Vec::from_iter(
-            kind.missing
-                .iter()
-                .map(|text| line(&kind.kind, text).trim_end().to_owned()),
-        )
-    };
+    let done = Vec::from_iter(progress.kinds.iter().filter(|kind| kind.stage == "done"));
     input::warn(
-        &Vec::from_iter(done.iter().flat_map(missing)),
+        &Vec::from_iter(done.iter().copied().flat_map(missing)),
         session.host(),
     )?;
     let each = progress.kinds.iter().map(|kind| {
@@ -250,9 +246,24 @@ fn report(
                 .collect()
         },
     )?;
-    if is_done {
+    fail_unless_done(progress, command, is_forced)
+}
+
+fn missing(kind: &api::KindProgress) -> impl Iterator<Item = String> {
+    kind.missing
+        .iter()
+        .map(|text| line(&kind.kind, text).trim_end().to_owned())
+}
+
+fn fail_unless_done(
+    progress: &api::Progress,
+    command: &str,
+    is_forced: bool,
+) -> Result<(), CliError> {
+    if progress.end == "done" {
         return Ok(());
     }
+    let left = Vec::from_iter(progress.kinds.iter().filter(|kind| kind.stage != "done"));
     let mut lines = vec![match &*progress.reason {
         "compromised" => "the stolen key may still be trusted".to_owned(),
         "file-keys" => "keys from files are still trusted".to_owned(),
@@ -260,6 +271,7 @@ fn report(
     }];
     lines.extend(
         left.iter()
+            .copied()
             .flat_map(missing)
             .map(|line| format!("  {line}")),
     );
@@ -278,7 +290,7 @@ fn report(
 fn is_own(session: &mut Session<'_, '_>, server: &api::Server) -> Result<bool, CliError> {
     let (node, address) = (server.node_id, printable(&server.peer_address));
     let question = format!(
-        "Node {node} ({address}) has joined or moved in the last week, and would receive the new keys. Is it yours?"
+        "The thief may have added or moved node {node} ({address}), and it would receive the new keys. Is it yours?"
     );
     input::confirms(&question, session.host())
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use chancery_api::chancery::inspect::v1::Filter;
 use chancery_api::chancery::lock::v1 as api;
 use chancery_department::sight::Sight;
-use chancery_inspect::hosts::{HOSTS_MAX, Hosts};
+use chancery_inspect::hosts::{HOSTS_MAX, Hosts, expires_at};
 use chancery_inspect::search::Query;
 use chancery_raft_store::Command;
 use chancery_raft_store::command::{EndSignIns, SetLocks};
@@ -88,10 +88,7 @@ impl LocksService {
             return Ok(0);
         }
         let Some(address) = self.address_of(&agent).await else {
-            effect.remaining.push(remaining(
-                "The sign-ins of people who have run `chancery login` on this host, because no running server knows its address. Use `lock -person` for them. To see the addresses of sign-ins:".to_owned(),
-                &["signin", "list"],
-            ));
+            report_unknown_address(&agent, &others, effect);
             return Ok(0);
         };
         others.retain(|one| {
@@ -130,5 +127,43 @@ impl LocksService {
             .accepted()
             .map_err(|refusal| chancery_common_services::status::refused(refusal, "sign-in"))?
             .removed)
+    }
+}
+
+/// Without the host's address, any of the `sign_ins` may be on its disk. Those that began after the host had gone offline
+/// for good are no reason to fail.
+fn report_unknown_address(agent: &Agent, sign_ins: &[Arc<SignIn>], effect: &mut api::Effect) {
+    match sign_ins.iter().any(|one| one.created_at <= expires_at(agent)) {
+        true => effect.failures.push(
+            "No running server knows the host's address, so sign-ins from that host have not ended, and could lift the lock. \
+             `chancery signin list` shows the addresses of sign-ins; end those from the host with `chancery signin end`"
+                .to_owned(),
+        ),
+        false => effect.remaining.push(remaining(
+            "Sign-ins that people have made on this host since its agent's SVID expired, because no running server knows its address. To see the addresses of sign-ins:".to_owned(),
+            &["signin", "list"],
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_unknown_address_fails_only_for_sign_ins_from_the_hosts_lifetime() {
+        let agent = Agent {
+            expires_at: 100,
+            ..Agent::default()
+        };
+        for (created_at, expected) in [(100, (1, 0)), (101, (0, 1))] {
+            let sign_in = Arc::new(SignIn {
+                created_at,
+                ..SignIn::default()
+            });
+            let mut effect = api::Effect::default();
+            report_unknown_address(&agent, &[sign_in], &mut effect);
+            assert_eq!((effect.failures.len(), effect.remaining.len()), expected);
+        }
     }
 }

@@ -27,8 +27,12 @@ const RECENT: i64 = 7 * 86_400;
 
 /// The rotation that the command would continue.
 pub(crate) fn joined<'a>(directory: &'a Directory, begin: &BeginRotation) -> Option<&'a Rotation> {
-    let last = directory.rotations().last.as_ref();
-    last.filter(|last| last.sequence == begin.resumes || last.is_open() && last.covers(begin))
+    let rotations = directory.rotations();
+    // The rotation that a stolen server needs never continues an earlier one.
+    let is_owed = rotations.owed.is_some() && begin.reason() == RotationReason::Compromised;
+    rotations.last.as_ref().filter(|last| {
+        last.sequence == begin.resumes || last.is_open() && last.covers(begin) && !is_owed
+    })
 }
 
 pub(crate) fn plan(
@@ -137,19 +141,31 @@ pub(crate) fn unconfirmed_servers(
     own_address: &str,
 ) -> Vec<api::Server> {
     let joined = joined(directory, begin);
-    let is_confirmed = |member: &Member| {
-        // A thief with the called server's peer key can change its recorded address.
-        (member.node_id, &*member.peer_address) == (begin.called_node, own_address)
-            || joined.is_some_and(|joined| !joined.is_open() || joined.confirms(member))
+    let rotations = directory.rotations();
+    let is_in_doubt = |member: &Member| {
+        rotations.holds_back(member)
+            || member.needs_confirmation(begin.called_node, time.running())
+                && joined.is_none_or(|joined| joined.is_open() && !joined.confirms(member))
     };
-    let members = directory
-        .members()
-        .filter(|m| m.needs_confirmation(begin.called_node, time.running()) && !is_confirmed(m));
+    // A thief with the called server's peer key can change its recorded address.
+    let is_called = |member: &Member| {
+        (member.node_id, &*member.peer_address) == (begin.called_node, own_address)
+    };
+    let members = candidates(directory).filter(|member| is_in_doubt(member) && !is_called(member));
     let server = |member: &Member| api::Server {
         node_id: member.node_id,
         peer_address: member.peer_address.clone(),
     };
-    members.map(|member| server(member)).collect()
+    members.map(server).collect()
+}
+
+/// The members that may be confirmed. A stolen one stays a member for a moment after `lock -server`.
+pub(crate) fn candidates(directory: &Directory) -> impl Iterator<Item = &Member> {
+    let stolen = &directory.rotations().stolen_nodes;
+    directory
+        .members()
+        .map(|member| &**member)
+        .filter(|member| !stolen.contains(&member.node_id))
 }
 
 /// Names the hosts that could not prove that they are no thief.

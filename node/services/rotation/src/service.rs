@@ -66,9 +66,8 @@ impl RotationApi for RotationService {
                         "nothing has changed. {hosts} Or add -force to lock them out."
                     )));
                 }
-                begin.confirmed = directory
-                    .members()
-                    .map(|member| ConfirmedServer::of(member))
+                begin.confirmed = preview::candidates(&directory)
+                    .map(ConfirmedServer::of)
                     .collect();
             }
             begin
@@ -284,7 +283,7 @@ fn refuse_unconfirmed(servers: &[api::Server]) -> Result<(), Status> {
             .map(|s| format!(" -confirmServer {}", s.node_id)),
     );
     Err(Status::failed_precondition(format!(
-        "nothing has changed. These servers have joined or moved in the last week, and would receive the new keys: {}. \
+        "nothing has changed. The thief may have added or moved these servers, and they would receive the new keys: {}. \
          Remove each that is not yours with `chancery cluster remove`, and confirm the others:{flags}",
         names.join(", ")
     )))

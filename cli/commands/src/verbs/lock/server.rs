@@ -10,7 +10,6 @@ use chancery_api::chancery::cluster::v1::{ClusterReport, ListChildrenRequest};
 use chancery_api::chancery::lock::v1 as api;
 use chancery_base::printable;
 use chancery_conditions::catalogue::authorities::{AUTHORITY_COMPROMISED, KEY_REVOKED_UPSTREAM};
-use chancery_conditions::catalogue::server::STOLEN_SERVER;
 
 use super::{client, effect, plain};
 use crate::verbs::rotate::{FORCED_TIME, show_recent, watch_after_theft};
@@ -85,56 +84,40 @@ pub(super) async fn run(
         session.err("The rotation has begun; `chancery status` shows it.\n")?;
     }
     super::fail_for(&left)?;
-    // A second document would not be JSON any more.
-    if done.has_rotation && !session.is_json() {
-        watch_after_theft(session, wait, message.force_after_seconds.is_some()).await?;
+    let is_forced = message.force_after_seconds.is_some();
+    if done.has_rotation {
+        watch_after_theft(session, wait, is_forced).await?;
     }
-    match message.name.trim().parse::<u64>() {
-        Ok(_) => Ok(()),
-        Err(_) => {
-            let is_forced = message.force_after_seconds.is_some();
-            let wait = wait.saturating_add(FORCED_TIME * u32::from(is_forced));
-            wait_for_department(session, message.name.trim(), wait).await
-        }
+    if done.cluster_id.is_empty() {
+        return Ok(());
     }
+    let wait = wait.saturating_add(FORCED_TIME * u32::from(is_forced));
+    wait_for_own_cluster(session, &done, wait).await
 }
 
-/// The department's hosts trust its keys until its own rotation has revoked them, which may take longer.
-async fn wait_for_department(
+/// The hosts of a downstream cluster trust its keys until its own rotation has revoked them.
+async fn wait_for_own_cluster(
     session: &mut Session<'_, '_>,
-    server: &str,
+    stolen: &api::LockServerResponse,
     wait: Duration,
 ) -> Result<(), CliError> {
     let mut client = ClusterClient::new(session.channel().await?);
-    let unfinished = [
-        AUTHORITY_COMPROMISED.name,
-        KEY_REVOKED_UPSTREAM.name,
-        STOLEN_SERVER.name,
-    ];
+    let unfinished = [AUTHORITY_COMPROMISED.name, KEY_REVOKED_UPSTREAM.name];
+    let has_finished = |report: &ClusterReport| {
+        let mut conditions = report.conditions.iter();
+        report.shut_out_node_ids.contains(&stolen.node_id)
+            && !conditions.any(|one| unfinished.contains(&one.name.as_str()))
+    };
     for _ in 0..=wait.as_secs() {
         let listed = session
             .call(client.list_children(request(ListChildrenRequest {})))
             .await?;
-        let mut own_reports = listed
+        if listed
             .children
             .iter()
-            .filter_map(|child| child.reports.first());
-        let trusts = |report: &ClusterReport| {
-            let is_stolen = |id: &str| server == format!("{}/{id}", report.department);
-            report.members.iter().any(|member| is_stolen(&member.id))
-                || report
-                    .conditions
-                    .iter()
-                    .any(|one| unfinished.contains(&one.name.as_str()))
-        };
-        let is_own = |report: &ClusterReport| {
-            let name = server
-                .trim_start_matches("department:")
-                .split(['/', '@'])
-                .next();
-            name == Some(report.department.as_str())
-        };
-        if !own_reports.any(|report| is_own(report) && trusts(report)) {
+            .filter(|child| child.cluster_id == stolen.cluster_id)
+            .all(|child| child.reports.first().is_some_and(has_finished))
+        {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_secs(1)).await;

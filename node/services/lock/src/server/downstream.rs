@@ -46,12 +46,25 @@ impl Incident<'_> {
             }
             self.response.effects.push(effect);
         }
+        if let Some(address) = address {
+            self.lock_host_at(address).await;
+        }
         let isolated = state
             .local()
             .departments()
             .of_server(&path)
             .filter(|d| d.is_isolated())
             .cloned();
+        match stolen.member.as_deref().filter(|member| member.node_id != 0) {
+            Some(member) => {
+                self.response.cluster_id.clone_from(&member.cluster_id);
+                self.response.node_id = member.node_id;
+            }
+            None if isolated.is_some() => self.response.failures.push(
+                "It has never reported its node ID, so its cluster cannot find it. Run `chancery lock -server NODE` there".to_owned(),
+            ),
+            None => {}
+        }
         if self.may_administer {
             let paths = |is_open: bool| {
                 let selected = suspects
@@ -59,10 +72,13 @@ impl Incident<'_> {
                     .filter(|(_, suspect)| open.contains(&suspect.name) == is_open);
                 selected.map(|(path, _)| path.clone()).collect()
             };
-            // This cluster's own members are not in doubt: the thief had no right here.
+            // The thief had no right here, so only an earlier theft puts this cluster's own members in doubt.
+            let rotations = state.local().rotations().clone();
             let rotation = BeginRotation {
                 downstream: vec![path.clone()],
-                ..service.rotation(self.call.actor, self.asked.force_after_seconds, |_| true)
+                ..service.rotation(self.call.actor, self.asked.force_after_seconds, |member| {
+                    !rotations.holds_back(member)
+                })
             };
             let rotation_again = rotation.clone();
             let command = ReportStolenServer {
@@ -87,9 +103,6 @@ impl Incident<'_> {
         } else {
             self.response.failures.push(format!("It is still a member of its cluster, and its keys are still trusted. {ASK_ADMINISTRATOR}"));
         }
-        if let Some(address) = address {
-            self.lock_host_at(address).await?;
-        }
         let directory = state.local();
         let mut others = directory
             .fellow_servers(&stolen)
@@ -100,7 +113,7 @@ impl Incident<'_> {
             let remedy = match isolated.as_ref() {
                 _ if !open.is_empty() => "Confirm one of its other servers".to_owned(),
                 Some(department) => format!(
-                    "Run `chancery department retire {}`, because the thief has its root",
+                    "Run `chancery department retire {} -force`, because the thief has its root",
                     department.name
                 ),
                 None => "Restore it on a new machine, and run `chancery rotate -compromised` there"
@@ -112,9 +125,7 @@ impl Incident<'_> {
         }
         Ok(self.may_administer
             && isolated.is_none()
-            && (!is_repeat
-                || directory.rotations().owed.is_some()
-                || directory.rotations().after_theft().is_some()))
+            && (!is_repeat || directory.rotations().is_theft_unresolved()))
     }
 }
 

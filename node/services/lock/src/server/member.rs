@@ -9,7 +9,7 @@ use chancery_api::chancery::lock::v1 as api;
 use chancery_common_services::status;
 use chancery_department::sight::Sight;
 use chancery_raft_store::command::{BeginRotation, RemoveStolenMember};
-use chancery_raft_store::model::{AuthorityStatus, ConfirmedServer, Member, MemberRole};
+use chancery_raft_store::model::{AuthorityStatus, Member, Rotations};
 use chancery_raft_store::{Actor, Command, Directory, Refusal};
 use tokio::sync::watch;
 use tonic::Status;
@@ -45,7 +45,7 @@ impl Incident<'_> {
             let rotations = directory.rotations();
             (
                 rotations.stolen_nodes.contains(&node_id),
-                rotations.owed.is_some() || rotations.after_theft().is_some(),
+                rotations.is_theft_unresolved(),
             )
         };
         if is_repeat {
@@ -56,10 +56,19 @@ impl Incident<'_> {
                 return Ok(false);
             }
         }
+        if let Some(address) = address_of(stolen.as_deref()).await {
+            self.lock_host_at(address).await;
+        }
         let suspects = suspects(&service.state.local(), node_id, me, service);
         let unconfirmed = self.suspect(suspects);
         if self.may_administer {
-            let is_confirmed = |id: u64| id != node_id && !unconfirmed.contains(&id.to_string());
+            let stolen_nodes = service.state.local().rotations().stolen_nodes.clone();
+            let is_confirmed = |member: &Member| {
+                let id = member.node_id;
+                id != node_id
+                    && !stolen_nodes.contains(&id)
+                    && !unconfirmed.contains(&id.to_string())
+            };
             let rotation = service.rotation(
                 self.call.actor,
                 self.asked.force_after_seconds,
@@ -71,9 +80,6 @@ impl Incident<'_> {
             }
         } else if !is_repeat {
             self.response.failures.push(format!("Node {node_id} is still a member, and its keys are still trusted. {ASK_ADMINISTRATOR}"));
-        }
-        if let Some(address) = address_of(stolen.as_deref()).await {
-            self.lock_host_at(address).await?;
         }
         if service.has_parent {
             let name = service
@@ -146,7 +152,8 @@ impl Incident<'_> {
     }
 }
 
-/// The members that have joined through the stolen one, or that `rotate -compromised` would ask about.
+/// The members that have joined through the stolen one, or that `rotate -compromised` would ask about. A repeat asks
+/// only about those that nobody has confirmed yet.
 fn suspects(
     directory: &Directory,
     stolen: u64,
@@ -163,19 +170,16 @@ fn suspects(
         service.state.cluster_time().running(),
     );
     let rotations = directory.rotations();
-    let confirmed = rotations
-        .after_theft()
-        .map(|open| &open.confirmed)
-        .into_iter();
-    let confirmed = Vec::from_iter(
-        confirmed
-            .chain(rotations.owed.iter().map(|owed| &owed.begin.confirmed))
-            .flatten(),
-    );
+    let is_repeat = rotations.stolen_nodes.contains(&stolen);
     let is_suspect = |member: &Member| {
-        let is_new = member.needs_confirmation(me, now)
-            && !confirmed.contains(&&ConfirmedServer::of(member));
-        ![stolen, me].contains(&member.node_id) && (is_new || through.contains(&member.node_id))
+        let id = member.node_id;
+        let is_in_doubt = match rotations.is_theft_unresolved() {
+            true => rotations.holds_back(member),
+            false => member.needs_confirmation(me, now),
+        };
+        ![stolen, me].contains(&id)
+            && !rotations.stolen_nodes.contains(&id)
+            && (is_in_doubt || !is_repeat && through.contains(&id))
     };
     let suspect = |member: &Member| api::Suspect {
         id: member.node_id.to_string(),
@@ -244,12 +248,12 @@ async fn obey(service: &LocksService, verdicts: &[ServerVerdict]) -> Result<(), 
     };
     let confirmed = &ids(|one| one.is_confirmed) - &ids(|one| !one.is_confirmed);
     let (actor, asked) = (Actor::internal(PARENT), api::LockServerRequest::default());
-    let rotation = service.rotation(&actor, None, |id| confirmed.contains(&id));
+    let rotation = service.rotation(&actor, None, |member| confirmed.contains(&member.node_id));
     for node_id in ids(|one| one.is_stolen) {
-        let stolen = service.state.local().member(node_id).cloned();
-        let Some(stolen) = stolen.filter(|member| member.wanted() != MemberRole::Leaving) else {
+        if !is_to_be_shut_out(&service.state.local(), node_id) {
             continue;
-        };
+        }
+        let stolen = service.state.local().member(node_id).cloned();
         let call = Call {
             actor: &actor,
             sight: Sight::default(),
@@ -265,10 +269,13 @@ async fn obey(service: &LocksService, verdicts: &[ServerVerdict]) -> Result<(), 
             may_administer: true,
             response: Default::default(),
         };
-        incident.remove(node_id, rotation.clone()).await?;
-        if let Some(address) = address_of(Some(&stolen)).await {
-            incident.lock_host_at(address).await?;
+        if let Some(address) = address_of(stolen.as_deref()).await {
+            incident.lock_host_at(address).await;
         }
+        for failure in &incident.response.failures {
+            tracing::warn!(node_id, "{failure}");
+        }
+        incident.remove(node_id, rotation.clone()).await?;
     }
     // The parent's administrator may confirm further servers later, or force the rotation.
     let resumption = {
@@ -299,4 +306,13 @@ async fn obey(service: &LocksService, verdicts: &[ServerVerdict]) -> Result<(), 
             .await?;
     }
     Ok(())
+}
+
+/// A node that has left already still has the keys. Once the list of stolen nodes is full, it may have dropped this one.
+fn is_to_be_shut_out(directory: &Directory, node_id: u64) -> bool {
+    let known = &directory.rotations().stolen_nodes;
+    let was_member = (1..=directory.cluster().last_node_id).contains(&node_id);
+    !known.contains(&node_id)
+        && (directory.member(node_id).is_some()
+            || was_member && known.len() < Rotations::STOLEN_MAX)
 }

@@ -1,7 +1,7 @@
 //! Shuts out a stolen server: a [`member`] of this cluster, or a [`downstream`] one.
 //!
 //! The call records that a rotation is owed. The leader begins it when the server can no longer get the new keys, so an
-//! interrupted call loses nothing.
+//! interrupted call loses nothing. Hosts are locked before that record is written, or they could get the new keys.
 
 mod downstream;
 mod member;
@@ -16,7 +16,7 @@ use chancery_inspect::disruption::list;
 use chancery_inspect::downstream_keys::why_rotation_waits;
 use chancery_inspect::host_names::host_name;
 use chancery_raft_store::command::{BeginRotation, FEATURE_LEVEL};
-use chancery_raft_store::model::{AuthorityKind, ConfirmedServer, RotationReason};
+use chancery_raft_store::model::{AuthorityKind, ConfirmedServer, Member, RotationReason};
 use chancery_raft_store::{Actor, Command};
 use tokio::time::Instant;
 use tonic::Status;
@@ -72,15 +72,13 @@ impl LocksService {
         &self,
         actor: &Actor,
         force_after: Option<u32>,
-        is_confirmed: impl Fn(u64) -> bool,
+        is_confirmed: impl Fn(&Member) -> bool,
     ) -> BeginRotation {
         let directory = self.state.local();
         let kinds = AuthorityKind::ALL
             .into_iter()
             .filter(|kind| directory.authorities_of(*kind).next().is_some());
-        let confirmed = directory
-            .members()
-            .filter(|member| is_confirmed(member.node_id));
+        let confirmed = directory.members().filter(|member| is_confirmed(member));
         BeginRotation {
             reason: RotationReason::Compromised.into(),
             kinds: kinds.map(i32::from).collect(),
@@ -116,13 +114,22 @@ impl Incident<'_> {
     }
 
     /// Locks the agent on the server's machine. Several hosts at one address are behind a gateway, and those on
-    /// loopback are on this machine, so it only names them.
-    async fn lock_host_at(&mut self, address: IpAddr) -> Result<(), Status> {
+    /// loopback are on this machine, so it only names them. A failure must not keep the server in its cluster.
+    async fn lock_host_at(&mut self, address: IpAddr) {
         let hosts = self.service.hosts_at(address).await;
         match &hosts[..] {
             [host] if !address.is_loopback() => {
-                let effect = self.service.lock_host(self.call, &host.path).await?;
-                self.response.effects.push(effect);
+                match self.service.lock_host(self.call, &host.path).await {
+                    Ok(effect) => self.response.effects.push(effect),
+                    Err(status) => {
+                        let name =
+                            host_name(&self.service.state.local(), &self.call.sight, &host.path);
+                        self.response.failures.push(format!(
+                            "The host {name} on the server's machine may not be locked ({}). Run `chancery lock -host` for it",
+                            status.message()
+                        ));
+                    }
+                }
             }
             _ => {
                 let directory = self.service.state.local();
@@ -136,7 +143,6 @@ impl Incident<'_> {
                 }));
             }
         }
-        Ok(())
     }
 
     /// Applies this call's `-force` and confirmations to the rotation that an earlier call has begun.
