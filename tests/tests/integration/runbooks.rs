@@ -182,7 +182,9 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     let lost = ids.last().context("an ID")?;
     three.run("systemctl stop chancery; rm -r /var/lib/chancery/* /var/lib/chancery-keys/*")?;
     let replace = pages.block(changes, "(umask 077; chancery cluster token -replaces")?;
-    one.run(&replace.replace("-replaces 3", &format!("-replaces {lost}")))?;
+    let replace = replace.replace("-replaces 3", &format!("-replaces {lost}"));
+    // The others need a moment to notice that it has stopped.
+    eventually("the token", LIMIT, || async { one.run(&replace).map(Some) }).await?;
     join_by_token(&one, &three, &setting)?;
     eventually("the replacement", LIMIT, || async {
         let is_replaced = !members(&one, 3, 0).await?.contains(lost);

@@ -11,6 +11,7 @@ mod clock;
 mod conditions;
 pub(crate) mod lists;
 mod pretty;
+mod replaced;
 mod report;
 mod summary;
 pub(crate) mod tree;
@@ -28,6 +29,7 @@ use chancery_api::chancery::cluster::v1::{
 };
 use clap::{Args, Subcommand};
 
+pub(crate) use self::replaced::refuse_if_running;
 use crate::local_verb::{ClusterInit, ClusterRecover, ClusterRejoin, LocalVerb, RunLocal};
 
 /// The verbs of `cluster`.
@@ -125,13 +127,11 @@ pub(crate) struct Token {
     #[arg(long)]
     learner: bool,
     /// Node ID of the server that the new one replaces once it has caught up
-    #[arg(
-        long,
-        value_name = "NODE",
-        default_value = "",
-        hide_default_value = true
-    )]
-    replaces: String,
+    #[arg(long, value_name = "NODE")]
+    replaces: Option<u64>,
+    /// Also replaces a server that is running
+    #[arg(long, requires = "replaces")]
+    force: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -286,11 +286,14 @@ impl Members {
 
 impl Token {
     async fn create(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        if let Some(id) = self.replaces.filter(|_| !self.force) {
+            refuse_if_running(session, id).await?;
+        }
         let mut client = client(session).await?;
         let message = CreateTokenRequest {
             ttl: self.ttl,
             learner: self.learner,
-            replaces: self.replaces.clone(),
+            replaces: self.replaces.map(|id| id.to_string()).unwrap_or_default(),
         };
         let created = session.call(client.create_token(request(message))).await?;
         if session.is_json() {
