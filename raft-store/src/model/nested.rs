@@ -239,3 +239,102 @@ impl BundleBounds {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::ChildStanding::{Contested, Current, Replaced, Retired, Waiting};
+    use super::*;
+    use crate::model::Department;
+
+    const NOW: i64 = 1_000;
+
+    fn cluster(id: &str, standing: ChildStanding) -> Child {
+        Child {
+            path: format!("{}shop", Department::SERVERS),
+            cluster_id: id.to_owned(),
+            standing: standing.into(),
+            trusted_roots: Some(Default::default()),
+            ..Child::default()
+        }
+    }
+
+    fn restored(are_others_silent: bool, have_both_reported: bool) -> Succession {
+        Succession {
+            past_cluster_ids: vec!["old".to_owned()],
+            are_others_silent,
+            have_both_reported,
+        }
+    }
+
+    /// The standing of the cluster `new`, and the next one of `old` if that changes.
+    fn decide(
+        succession: &Succession,
+        old: &Child,
+        known: Option<ChildStanding>,
+    ) -> (ChildStanding, Option<ChildStanding>) {
+        let new = Child {
+            path: old.path.clone(),
+            ..cluster("new", known.unwrap_or(Current))
+        };
+        let recorded = Vec::from_iter([old].into_iter().chain(known.map(|_| &new)));
+        let (standing, changed) = succession.decide(&new, &recorded, NOW);
+        (standing, changed.first().map(|(_, next)| *next))
+    }
+
+    #[test]
+    fn decide_successor_takes_over_only_while_predecessor_is_silent() {
+        let old = cluster("old", Current);
+        for known in [None, Some(Waiting)] {
+            let of = |succession| decide(&succession, &old, known);
+            assert_eq!(of(restored(true, false)), (Current, Some(Replaced)));
+            assert_eq!(of(restored(false, false)), (Waiting, None));
+            assert_eq!(of(restored(false, true)), (Contested, None));
+        }
+    }
+
+    #[test]
+    fn decide_new_cluster_takes_over_only_while_an_administrator_allows_it() {
+        let new = Succession {
+            are_others_silent: true,
+            ..Succession::default()
+        };
+        let until = |replaceable_until| Child {
+            replaceable_until,
+            ..cluster("old", Current)
+        };
+        assert_eq!(decide(&new, &until(NOW), None), (Contested, None));
+        assert_eq!(
+            decide(&new, &until(NOW + 1), None),
+            (Current, Some(Retired))
+        );
+        assert_eq!(
+            decide(&new, &cluster("old", Retired), None),
+            (Current, None)
+        );
+    }
+
+    #[test]
+    fn decide_silence_does_not_readmit_a_cluster() {
+        for known in [Replaced, Contested, Retired] {
+            let found = decide(
+                &restored(true, false),
+                &cluster("old", Current),
+                Some(known),
+            );
+            assert_eq!(found, (known, None));
+        }
+    }
+
+    #[test]
+    fn decide_cluster_attached_by_hand_replaces_only_its_predecessor() {
+        let old = Child {
+            path: "/nested".to_owned(),
+            ..cluster("old", Current)
+        };
+        assert_eq!(decide(&Succession::default(), &old, None), (Current, None));
+        assert_eq!(
+            decide(&restored(false, false), &old, None),
+            (Current, Some(Replaced))
+        );
+    }
+}

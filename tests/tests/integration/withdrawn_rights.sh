@@ -99,6 +99,16 @@ invited_people() {
     as dave role unbind auditor -invited pay/alice -department pay
     refuses 'sign-in has ended' as namesake entry count
     lacks pay/alice at 1 role list
+
+    # Guests and invitations end with the role of their inviter.
+    as dave invite admin bob -department pay | as bob login -invitation
+    as bob invite admin eve -department pay -role viewer | as eve login -invitation
+    as bob invite host pay/late
+    as eve entry count
+    at 1 role unbind administrator -invited dave -department pay
+    for name in bob eve; do fails as "$name" entry count; done
+    lacks pay/late at 1 invite list
+    as alice entry count
 }
 
 token_of_an_invitation() {
