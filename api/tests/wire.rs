@@ -407,6 +407,7 @@ fn sync_response_encoded_by_hand_decodes_by_its_proto() {
         more: true,
         // Field 2, three bytes: field 1, "b".
         encoded_entries: vec![0x12, 3, 0x0a, 1, b'b'].into(),
+        ..Default::default()
     };
     let name = "spire.api.server.entry.v1.SyncAuthorizedEntriesResponse";
     let proto = pool()

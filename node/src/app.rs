@@ -126,7 +126,7 @@ pub fn run(
         config.log_level,
         config.log_format,
         config.log_source_location,
-        config.logs_as_spire,
+        config.is_spire_server,
         log_file.clone(),
         audit.tap(),
     )

@@ -45,7 +45,7 @@ pub use self::cluster::{
 };
 pub use self::creator::{Creator, Person};
 pub use self::department::{ChildHealth, Department, Estate, Limits};
-pub use self::entry::{Entry, Selector};
+pub use self::entry::{Entry, Position, Selector};
 pub use self::host::{FormerEntry, HostGroup, NameClaim, NameHolders, Naming};
 pub use self::invitation::{Invitation, Invited};
 pub use self::lock::{Lock, LockKind, LockOwner};

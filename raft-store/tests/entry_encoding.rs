@@ -47,6 +47,8 @@ struct Plain {
     jwt_svid_include_jti: bool,
     #[prost(int32, tag = "19")]
     wit_svid_ttl: i32,
+    #[prost(uint64, optional, tag = "20")]
+    position: Option<u64>,
 }
 
 /// Empty, repeated, and around the length up to which a string is inline.
@@ -77,6 +79,8 @@ fn plain() -> impl Strategy<Value = Plain> {
         disable_x509_svid_prefetch: flags[3],
         jwt_svid_include_jti: flags[4],
         wit_svid_ttl: ttls[2],
+        // Two bytes at most, so that a damaged byte cannot make it too large.
+        position: (sequence % 3 != 0).then_some(sequence % 200),
     })
 }
 

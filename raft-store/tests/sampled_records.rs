@@ -40,6 +40,7 @@ pub(crate) fn entry() -> Entry {
         disable_x509_svid_prefetch: true,
         jwt_svid_include_jti: true,
         wit_svid_ttl: 0,
+        position: None,
     }
 }
 

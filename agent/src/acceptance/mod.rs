@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 pub(crate) use self::rules::{Clock, Flaw, Rules, check_renewal};
-pub(crate) use self::server_clock::ServerClock;
+pub(crate) use self::server_clock::{ServerClock, host_ahead};
 use crate::entry::Entry;
 use crate::snapshot::{Snapshot, Snapshots};
 
@@ -80,21 +80,21 @@ impl Requester {
     {
         let seen = self.snapshots.borrow().as_ref().map_or(0, |s| s.feed_index);
         let rejected = OnceLock::new();
-        let too_early = AtomicU32::new(0);
+        let untimely = AtomicU32::new(0);
         let ask_node = |channel| async {
             let results = self
                 .check_all(
                     entries,
                     ask(channel, seen).await?,
                     &check,
-                    too_early.load(Ordering::Relaxed),
+                    untimely.load(Ordering::Relaxed),
                 )
                 .await?;
             if results
                 .iter()
-                .any(|result| flaw(result) == Some(&Flaw::NotYetValid))
+                .any(|result| matches!(flaw(result), Some(Flaw::NotYetValid | Flaw::Expired)))
             {
-                too_early.fetch_add(1, Ordering::Relaxed);
+                untimely.fetch_add(1, Ordering::Relaxed);
             }
             let error = match results.iter().find_map(flaw) {
                 Some(flaw) if results.iter().all(Result::is_err) => flaw.to_string(),
@@ -132,13 +132,13 @@ impl Requester {
     }
 
     /// Checks the items of one response. Repeats that with newer snapshots, while those could help.
-    /// `too_early` counts the earlier responses whose SVIDs were not valid yet.
+    /// `untimely` counts the earlier responses whose SVIDs were not valid by the host's clock.
     async fn check_all<R, T>(
         &self,
         entries: &[Arc<Entry>],
         items: Vec<Result<R, Status>>,
         check: impl Fn(&Rules<'_>, &R) -> Result<T, Flaw>,
-        too_early: u32,
+        untimely: u32,
     ) -> Result<Results<T>, Status> {
         if items.len() != entries.len() {
             return Err(Status::internal(format!(
@@ -156,7 +156,7 @@ impl Requester {
                 environment::now(),
                 &(self.own_svid)(),
                 &self.server_clock,
-                too_early,
+                untimely,
             );
             let mut results = Vec::with_capacity(items.len());
             for (entry, item) in entries.iter().zip(&items) {

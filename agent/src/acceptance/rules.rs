@@ -45,7 +45,7 @@ pub(crate) struct Clock {
     now: i64,
     latest_start: i64,
     servers: Arc<ServerClock>,
-    /// Earlier responses to the same call that were not valid yet.
+    /// Earlier responses to the same call that were not valid yet, or had expired.
     rejections: u32,
 }
 
@@ -68,6 +68,15 @@ impl Clock {
 
     fn check(&self, start: i64, end: i64) -> Result<(), Flaw> {
         require(self.now < end, Flaw::Expired)?;
+        self.check_start(start, self.latest_start)
+    }
+
+    /// Tokens live for minutes, so they are also accepted if only the host's clock says that they have expired.
+    fn check_token(&self, start: i64, end: i64) -> Result<(), Flaw> {
+        let is_unexpired = self
+            .servers
+            .is_unexpired(&(start..end), self.now, self.rejections);
+        require(is_unexpired, Flaw::Expired)?;
         self.check_start(start, self.latest_start)
     }
 
@@ -121,7 +130,7 @@ impl<'a> Rules<'a> {
         self.check_id(valid.id.as_str())?;
         let time = |claim| valid.claims.get(claim)?.as_i64();
         let start = time("iat").max(time("nbf")).unwrap_or(0);
-        self.clock.check(start, valid.expires_at)?;
+        self.clock.check_token(start, valid.expires_at)?;
         Ok(valid.expires_at)
     }
 
@@ -134,7 +143,8 @@ impl<'a> Rules<'a> {
             wit_svid::validate(&token, authority, &self.bundle.trust_domain, 0).map_err(invalid)?;
         self.check_id(claims.subject.as_str())?;
         require(claims.confirmation.key() == key, Flaw::OtherKey)?;
-        self.clock.check(claims.issued_at, claims.expires_at)?;
+        self.clock
+            .check_token(claims.issued_at, claims.expires_at)?;
         Ok(claims.issued_at..claims.expires_at)
     }
 

@@ -241,6 +241,34 @@ fn rules_svid_from_the_future_is_accepted_only_while_no_node_agrees_with_the_hos
 }
 
 #[test]
+fn rules_expired_token_is_accepted_only_while_no_node_agrees_with_the_host() {
+    let authority = Authority::new("k");
+    let snapshot = authority.snapshot();
+    let earlier = (NOW - 600, NOW - 300);
+    let servers = Arc::new(ServerClock::new(NOW));
+    for (case, lifetime, rejections, expected) in [
+        ("another node may be right", earlier, 1, false),
+        ("all nodes are behind", earlier, 2, true),
+        (
+            "a long lifetime shows nothing",
+            (NOW - 600, NOW + 600),
+            0,
+            true,
+        ),
+        ("so that is remembered", earlier, 0, true),
+        ("a node agrees with the host", VALID, 0, true),
+        ("so the other one is wrong", earlier, 0, false),
+    ] {
+        let rules = Rules {
+            clock: Clock::new(NOW, &own_svid(VALID), &servers, rejections),
+            ..rules(&snapshot)
+        };
+        let token = authority.jwt(OWN, lifetime);
+        assert_eq!(rules.jwt(&token).is_ok(), expected, "{case}");
+    }
+}
+
+#[test]
 fn rules_after_the_clock_was_set_back_accept_new_svids() {
     let authority = Authority::new("k");
     let snapshot = authority.snapshot();

@@ -1,9 +1,10 @@
-//! Reads the registry from a server in the way of SPIRE's agent.
+//! Reads the registry from a server in the way of SPIRE's agent. Chancery's nodes add the details of
+//! the entries, so that identities have the same order as with a stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use chancery_api::chancery::watch::v1::Update;
+use chancery_api::chancery::watch::v1::{EntryDetails, ServerTime, Update};
 use chancery_api::spire::api::server::bundle::v1::GetFederatedBundleRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
 use chancery_api::spire::api::server::entry::v1 as api;
@@ -12,8 +13,9 @@ use chancery_api::spire::api::types;
 use chancery_client::attest::get_bundle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 use super::MESSAGE_BYTES_MAX;
 use super::agent::{Agent, ClusterError, SYNC_FAILED, call_failed};
@@ -27,6 +29,8 @@ const PAGE_SIZE: usize = 500;
 #[derive(Default)]
 struct EntryChanges {
     entries: Vec<types::Entry>,
+    details: Vec<EntryDetails>,
+    server_time: Option<ServerTime>,
     /// Ids of all entries; `None` if `entries` is complete.
     ids: Option<BTreeSet<String>>,
 }
@@ -45,14 +49,18 @@ pub(super) async fn fetch(
         anew: true,
         more: true,
         entries: changes.entries,
+        entry_details: changes.details,
+        server_time: changes.server_time,
         has_rights: true,
         ..Update::default()
     };
     if let (Some(ids), Some(known)) = (changes.ids, known) {
         builder = RegistryBuilder::of(known);
         update.anew = false;
-        let before = known.entries.keys().chain(known.skipped.keys());
-        let removed = before.filter(|id| !ids.contains(*id));
+        let before = known.entries.keys().chain(known.expired.keys());
+        let removed = before
+            .chain(known.skipped.keys())
+            .filter(|id| !ids.contains(*id));
         update.removed_entries = removed.cloned().collect();
     }
     builder.apply(update).map_err(ClusterError::Response)?;
@@ -101,12 +109,19 @@ async fn sync(
     };
     requests.send(first).await.map_err(|_| ended_early())?;
     let mut client = EntryClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let responses = client.sync_authorized_entries(ReceiverStream::new(outgoing));
-    let mut responses = responses.await?.into_inner();
+    let mut request = Request::new(ReceiverStream::new(outgoing));
+    request.metadata_mut().insert(
+        api::SyncAuthorizedEntriesResponse::DETAILS_METADATA,
+        MetadataValue::from_static("true"),
+    );
+    let mut responses = client.sync_authorized_entries(request).await?.into_inner();
     let mut page = responses.message().await?.ok_or_else(ended_early)?;
+    let server_time = page.server_time;
     if page.entry_revisions.is_empty() {
         return Ok(EntryChanges {
             entries: page.entries,
+            details: page.entry_details,
+            server_time,
             ids: None,
         });
     }
@@ -130,6 +145,7 @@ async fn sync(
     }
     requested.sort_unstable();
     let mut entries = Vec::new();
+    let mut details = Vec::new();
     for some in requested.chunks(page_size) {
         let request = api::SyncAuthorizedEntriesRequest {
             output_mask: None,
@@ -139,6 +155,7 @@ async fn sync(
         loop {
             let page = responses.message().await?.ok_or_else(ended_early)?;
             entries.extend(page.entries);
+            details.extend(page.entry_details);
             if !page.more {
                 break;
             }
@@ -146,6 +163,8 @@ async fn sync(
     }
     Ok(EntryChanges {
         entries,
+        details,
+        server_time,
         ids: Some(ids),
     })
 }

@@ -9,6 +9,7 @@ use chancery_client::wire;
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::TrustDomain;
 
+use super::expiry::ServerTime;
 use crate::entry::Entry;
 
 /// An immutable state of the registry.
@@ -16,8 +17,12 @@ use crate::entry::Entry;
 pub(super) struct Registry {
     /// Position in the change feed; 0 if the registry was polled.
     pub(super) feed_index: u64,
-    /// By id.
+    /// The entries that are served, by id.
     pub(super) entries: BTreeMap<String, Arc<Entry>>,
+    /// Entries that have expired, and that the cluster has not deleted yet.
+    pub(super) expired: BTreeMap<String, Arc<Entry>>,
+    /// `None` if no server has sent its time.
+    pub(super) server_time: Option<ServerTime>,
     /// Why each invalid entry was skipped, by id.
     pub(super) skipped: BTreeMap<String, String>,
     /// The bundle of the agent's trust domain.
@@ -29,6 +34,31 @@ pub(super) struct Registry {
 }
 
 impl Registry {
+    /// The update from which a [`RegistryBuilder`] builds this registry again, without `skipped`.
+    pub(super) fn to_update(&self) -> Update {
+        let entries = self.entries.values().chain(self.expired.values());
+        let (entries, entry_details) = entries.map(|entry| entry.to_messages()).unzip();
+        let bundles = std::iter::once(&self.bundle).chain(self.federated.values());
+        Update {
+            feed_index: self.feed_index,
+            anew: true,
+            has_rights: true,
+            entries,
+            entry_details,
+            bundles: bundles.map(|bundle| wire::bundle_message(bundle)).collect(),
+            renewals: self.renewals.values().cloned().collect(),
+            server_time: self.server_time.map(ServerTime::to_message),
+            ..Update::default()
+        }
+    }
+
+    /// Moves the entries that have expired at `now` (Unix seconds) to `expired`.
+    pub(super) fn expire(&mut self, now: i64) {
+        let has_expired = |entry: &Entry| entry.expires_at.is_some_and(|last| last < now);
+        let expired = self.entries.extract_if(.., |_, entry| has_expired(entry));
+        self.expired.extend(expired);
+    }
+
     /// Unix second at which an SVID of `authority` must be renewed: at `latest`, or earlier in the
     /// authority's renewal window. `spread` (0 to 1) is the position in the window. Without a
     /// window, SVIDs of a tainted authority are due at once.
@@ -73,6 +103,7 @@ pub(super) struct RegistryBuilder {
     skipped: BTreeMap<String, String>,
     bundles: BTreeMap<String, Arc<Bundle>>,
     renewals: BTreeMap<String, RenewalWindow>,
+    server_time: Option<ServerTime>,
     /// More parts of the current update follow.
     is_partial: bool,
 }
@@ -83,8 +114,11 @@ impl RegistryBuilder {
         let trust_domain = registry.bundle.trust_domain.as_str().to_owned();
         let mut bundles = registry.federated.clone();
         bundles.insert(trust_domain, Arc::clone(&registry.bundle));
+        let mut entries = registry.entries.clone();
+        entries.extend(registry.expired.clone());
         Self {
-            entries: registry.entries.clone(),
+            entries,
+            server_time: registry.server_time,
             skipped: registry.skipped.clone(),
             bundles,
             renewals: registry.renewals.clone(),
@@ -109,11 +143,13 @@ impl RegistryBuilder {
             self.entries.remove(&id);
             self.skipped.remove(&id);
         }
+        self.server_time = part.server_time.map(ServerTime::read).or(self.server_time);
+        let mut details = part.entry_details.into_iter();
         for entry in part.entries {
             let id = entry.id.clone();
             self.entries.remove(&id);
             self.skipped.remove(&id);
-            match Entry::read(entry, part.has_rights) {
+            match Entry::read(entry, details.next().unwrap_or_default(), part.has_rights) {
                 Ok(entry) => {
                     self.entries.insert(id, Arc::new(entry));
                 }
@@ -165,14 +201,20 @@ impl RegistryBuilder {
         // Drops windows of removed authorities.
         let named = bundle.x509_authorities.iter().map(|a| a.authority_id());
         let renewals = named.filter_map(|id| self.renewals.get_key_value(&id));
-        Ok(Registry {
+        let mut registry = Registry {
             feed_index,
             entries: self.entries.clone(),
+            expired: BTreeMap::new(),
+            server_time: self.server_time,
             skipped: self.skipped.clone(),
             renewals: renewals.map(|(id, w)| (id.clone(), w.clone())).collect(),
             bundle,
             federated,
-        })
+        };
+        if let Some(time) = self.server_time {
+            registry.expire(time.certain_ms().div_euclid(1_000));
+        }
+        Ok(registry)
     }
 }
 
@@ -187,7 +229,107 @@ fn begun(mut window: RenewalWindow) -> RenewalWindow {
 
 #[cfg(test)]
 mod tests {
+    use chancery_api::chancery::watch::v1::{self as api, EntryDetails};
+    use chancery_api::spire::api::types;
+    use prost::Message as _;
+
     use super::*;
+    use crate::workload::testing::Host;
+
+    /// The registry after an update with these entries, from a server whose clock shows `server_now`.
+    fn received(entries: &[(&str, Option<i64>)], server_now: i64) -> Registry {
+        let entry = |id: &str| types::Entry {
+            id: id.into(),
+            spiffe_id: Some(types::Spiffeid {
+                trust_domain: "example.org".into(),
+                path: format!("/ns/{id}"),
+            }),
+            selectors: vec![types::Selector {
+                r#type: "unix".into(),
+                value: "uid:1".into(),
+            }],
+            federates_with: vec!["other.org".into()],
+            revision_number: 3,
+            hint: "web".into(),
+            created_at: 5,
+            downstream: id == "a",
+            store_svid: id == "b",
+            additional_attributes: Some(types::entry::AdditionalAttributes {
+                disable_x509_svid_prefetch: id == "c",
+                jwt_svid_include_jti: id == "a",
+            }),
+            ..types::Entry::default()
+        };
+        let details = |expires_at| EntryDetails {
+            position: 7,
+            expires_at,
+            svid_digest: vec![1, 2],
+        };
+        let mut own = wire::bundle_message(&Host::default().snapshot().bundle);
+        own.x509_authorities[0].tainted = true;
+        own.wit_authorities = vec![types::WitKey {
+            public_key: own.jwt_authorities[0].public_key.clone(),
+            key_id: "wit".into(),
+            expires_at: 9,
+            tainted: true,
+        }];
+        let other = types::Bundle {
+            trust_domain: "other.org".into(),
+            ..own.clone()
+        };
+        let root = Host::default().snapshot().bundle.x509_authorities[0].authority_id();
+        build(Update {
+            feed_index: 11,
+            has_rights: true,
+            entries: entries.iter().map(|(id, _)| entry(id)).collect(),
+            entry_details: entries.iter().map(|(_, at)| details(*at)).collect(),
+            bundles: vec![own, other],
+            renewals: vec![RenewalWindow {
+                authority_id: root,
+                not_before: 1,
+                not_after: 2,
+            }],
+            server_time: Some(api::ServerTime {
+                unix_ms: server_now * 1_000,
+                boottime_ms: None,
+            }),
+            ..Update::default()
+        })
+    }
+
+    fn build(update: Update) -> Registry {
+        let feed_index = update.feed_index;
+        let mut builder = RegistryBuilder::default();
+        builder.apply(update).expect("a valid update");
+        let trust_domain = TrustDomain::parse("example.org").expect("a name");
+        builder.finish(feed_index, &trust_domain).expect("a root")
+    }
+
+    #[test]
+    fn to_update_stored_and_read_gives_the_same_registry() {
+        let now = environment::now();
+        let before = received(&[("a", None), ("b", Some(now + 600)), ("c", Some(1))], now);
+        let bytes = before.to_update().encode_to_vec();
+        let after = build(Update::decode(bytes.as_slice()).expect("an update"));
+        assert_eq!(format!("{after:?}"), format!("{before:?}"));
+        assert_eq!(after.bundle, before.bundle);
+        assert_eq!(after.entries["a"].position, 7);
+        assert_eq!((after.expired.len(), after.renewals.len()), (1, 1));
+    }
+
+    #[test]
+    fn finish_withdraws_an_entry_only_if_it_has_expired_by_both_clocks() {
+        let now = environment::now();
+        for (case, expires_at, server_now, is_served) in [
+            ("both clocks agree", now - 600, now, false),
+            ("the host is ahead", now - 600, now - 1_200, true),
+            ("the server is ahead", now + 600, now + 1_200, true),
+        ] {
+            let registry = received(&[("a", Some(expires_at))], server_now);
+            assert_eq!(registry.entries.contains_key("a"), is_served, "{case}");
+            assert!(RegistryBuilder::of(&registry).entries.contains_key("a"));
+        }
+    }
 
     /// The window that the agent keeps when a server sends one from `not_before` for two minutes.
     fn kept(not_before: i64) -> (i64, i64) {

@@ -3,14 +3,20 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use chancery_base::lock;
 use chancery_identity::selector::{Selector, SelectorSet};
 
+use super::uncertain::BySource;
+use crate::entry::Entry;
 use crate::snapshot::{Identity, Snapshot, Snapshots};
 
 /// A snapshot and its identities by one selector each, so that a lookup does not scan all of them.
 pub(super) struct IdentityIndex {
     pub(super) snapshot: Arc<Snapshot>,
     by_selector: HashMap<Selector, Vec<Identity>>,
+    pub(super) by_source: BySource,
+    /// The entries that were logged as hidden by an equal hint, by id.
+    hidden: Mutex<HashMap<String, Arc<Entry>>>,
 }
 
 /// The index of the latest snapshot, built once for all callers. Cheap to clone.
@@ -37,8 +43,13 @@ impl LatestIndex {
     pub(super) fn get(&self) -> Option<Arc<IdentityIndex>> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let snapshot = self.snapshots.borrow().clone()?;
-        last.take_if(|last| !Arc::ptr_eq(&last.snapshot, &snapshot));
+        let outdated = last.take_if(|last| !Arc::ptr_eq(&last.snapshot, &snapshot));
         let index = last.get_or_insert_with(|| Arc::new(IdentityIndex::new(snapshot)));
+        if let Some(outdated) = outdated {
+            let mut hidden = std::mem::take(&mut *lock(&outdated.hidden));
+            hidden.retain(|_, entry| index.snapshot.has(entry));
+            *lock(&index.hidden) = hidden;
+        }
         Some(Arc::clone(index))
     }
 }
@@ -55,12 +66,14 @@ impl IdentityIndex {
             }
         }
         Self {
+            by_source: BySource::new(&snapshot),
             snapshot,
             by_selector,
+            hidden: Mutex::default(),
         }
     }
 
-    /// Identities whose selectors are all in `selectors`, ordered by entry id.
+    /// Identities whose selectors are all in `selectors`, in the order of responses.
     pub(super) fn all_matching(&self, selectors: &SelectorSet) -> Vec<&Identity> {
         let some = selectors.iter().filter_map(|s| self.by_selector.get(s));
         let mut matching: Vec<_> = some
@@ -70,14 +83,17 @@ impl IdentityIndex {
                 wanted.all(|selector| selectors.contains(selector))
             })
             .collect();
-        matching.sort_unstable_by(|a, b| a.entry.id.cmp(&b.entry.id));
+        matching.sort_unstable_by(|a, b| a.entry.order().cmp(&b.entry.order()));
         matching
     }
 
     /// As [`Self::all_matching`]. If several identities have the same hint, only the oldest one.
     pub(super) fn matching(&self, selectors: &SelectorSet) -> Vec<&Identity> {
         let mut matching = self.all_matching(selectors);
-        let age = |identity: &Identity| (identity.entry.created_at, identity.entry.id.clone());
+        let age = |identity: &Identity| {
+            let entry = &identity.entry;
+            (entry.position, entry.created_at, entry.id.clone())
+        };
         let mut oldest: HashMap<&str, &Identity> = HashMap::new();
         for identity in &matching {
             let before = oldest.entry(&identity.entry.hint).or_insert(identity);
@@ -87,9 +103,27 @@ impl IdentityIndex {
         }
         matching.retain(|identity| {
             let hint = identity.entry.hint.as_str();
-            hint.is_empty() || oldest[hint].entry.id == identity.entry.id
+            let is_served = hint.is_empty() || oldest[hint].entry.id == identity.entry.id;
+            if !is_served {
+                self.report_hidden(&identity.entry, &oldest[hint].entry);
+            }
+            is_served
         });
         matching
+    }
+
+    /// Logs each version of an entry once.
+    fn report_hidden(&self, entry: &Arc<Entry>, older: &Entry) {
+        let before = lock(&self.hidden).insert(entry.id.clone(), Arc::clone(entry));
+        if before.is_none() {
+            tracing::warn!(
+                entry = entry.id,
+                spiffe_id = entry.spiffe_id,
+                hint = entry.hint,
+                older_entry = older.id,
+                "a workload does not receive an identity, because an older entry has the same hint; change one of the hints"
+            );
+        }
     }
 }
 
@@ -138,6 +172,30 @@ mod tests {
         assert_eq!(ids(&["unix:uid:1", "unix:gid:1"]), ["a", "b"]);
         assert!(ids(&["unix:uid:3"]).is_empty());
         assert!(ids(&[]).is_empty());
+    }
+
+    #[test]
+    fn matching_orders_by_position_and_then_by_id() {
+        let mut host = Host::default();
+        let entries = [
+            ("a", 9, "web"),
+            ("b", 8, ""),
+            ("c", 7, "web"),
+            ("d", 0, ""),
+            ("e", 0, ""),
+        ];
+        for (id, _, hint) in entries {
+            host = host.entry(id, &["unix:uid:1"], hint);
+        }
+        let mut snapshot = Snapshot::clone(&host.snapshot());
+        for (identity, (_, position, _)) in snapshot.identities.values_mut().zip(entries) {
+            Arc::make_mut(&mut identity.entry).position = position;
+        }
+        let index = IdentityIndex::new(Arc::new(snapshot));
+        let identities = index.matching(&selectors(&["unix:uid:1"]));
+        let ids: Vec<_> = identities.iter().map(|i| i.entry.id.as_str()).collect();
+        assert_eq!(ids, ["d", "e", "c", "b"]);
+        assert_eq!(Vec::from_iter(lock(&index.hidden).keys()), ["a"]);
     }
 
     #[test]

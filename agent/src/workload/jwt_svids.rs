@@ -4,7 +4,7 @@
 //! Promises: a valid cached token is returned within [`RENEWAL_WAIT`], even if no server answers.
 //! An expired token is never returned. A token with a `jti` is returned once. If a server refuses
 //! to sign a token, the call fails with that error and the token leaves the cache. A suspended
-//! department only loses its own tokens.
+//! department only loses its own tokens. Otherwise a response never lacks the first identity.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,14 +23,14 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::unverified_jwt::UnverifiedJwt;
-use crate::acceptance::Requester;
+use crate::acceptance::{Requester, host_ahead};
 use crate::clock::is_before_arrival;
 use crate::entry::Entry;
 use crate::refusals::is_definite;
 
 /// How long a caller waits for the renewal of a token that is still valid.
 const RENEWAL_WAIT: Duration = Duration::from_millis(200);
-/// How long a call that has tokens for some of its identities waits for the others; shorter while
+/// How long a call that has a token for its first identity waits for the others; shorter while
 /// servers fail.
 const INCOMPLETE_WAIT: Duration = Duration::from_secs(5);
 const INCOMPLETE_WAIT_FAILING: Duration = Duration::from_millis(500);
@@ -46,6 +46,8 @@ pub(super) struct JwtSvid {
     key_id: Arc<str>,
     pub(super) issued_at: i64,
     pub(super) expires_at: i64,
+    /// Seconds by which the host's clock was ahead when it arrived, if it had expired by that clock.
+    host_ahead: i64,
 }
 
 impl JwtSvid {
@@ -59,6 +61,7 @@ impl JwtSvid {
                 key_id: key_id.into(),
                 issued_at,
                 expires_at,
+                host_ahead: 0,
             }),
             _ => Err(Status::internal("the server returned an invalid JWT-SVID")),
         }
@@ -71,12 +74,13 @@ impl JwtSvid {
         Self::new(text, now, now + 300)
     }
 
+    /// `now` is by the host's clock.
     pub(super) fn has_expired(&self, now: i64) -> bool {
-        now >= self.expires_at
+        now - self.host_ahead >= self.expires_at
     }
 
     fn is_renewal_due(&self, now: i64) -> bool {
-        now >= self.issued_at + (self.expires_at - self.issued_at) / 2
+        now - self.host_ahead >= self.issued_at + (self.expires_at - self.issued_at) / 2
     }
 
     /// Whether the signing key is in the bundle.
@@ -98,7 +102,9 @@ struct CacheKey {
     entry_id: String,
     /// A deleted entry can be created again with the same id, starting at revision 0.
     created_at: i64,
-    revision: i64,
+    /// Only if the server has sent no digest.
+    revision: Option<i64>,
+    svid_digest: Vec<u8>,
     spiffe_id: String,
     /// Sorted, without duplicates.
     audience: Vec<String>,
@@ -111,7 +117,8 @@ impl CacheKey {
         Self {
             entry_id: entry.id.clone(),
             created_at: entry.created_at,
-            revision: entry.revision,
+            revision: entry.svid_digest.is_empty().then_some(entry.revision),
+            svid_digest: entry.svid_digest.clone(),
             spiffe_id: entry.spiffe_id.clone(),
             audience,
         }
@@ -142,7 +149,8 @@ impl Cached {
     /// Unix seconds by the host's clock, or by the token's age if that clock is behind.
     fn now(&self) -> i64 {
         let age = SystemClock.boottime().saturating_sub(self.received);
-        environment::now().max(self.token.issued_at.saturating_add_unsigned(age.as_secs()))
+        let issued_at = self.token.issued_at + self.token.host_ahead;
+        environment::now().max(issued_at.saturating_add_unsigned(age.as_secs()))
     }
 }
 
@@ -282,10 +290,10 @@ impl JwtSvids {
     }
 
     /// Tokens of these entries for an audience, in the same order. Tokens that cannot be signed
-    /// soon are left out if others are valid.
+    /// soon are left out, except the first: the workload would take another identity for its own.
     ///
     /// # Errors
-    /// No token is valid, or a server refuses to sign one.
+    /// The first token is not valid, or a server refuses to sign one.
     pub(super) async fn get_all(
         &self,
         entries: Vec<Arc<Entry>>,
@@ -301,7 +309,7 @@ impl JwtSvids {
             true => INCOMPLETE_WAIT_FAILING,
             false => INCOMPLETE_WAIT,
         };
-        let deadline = are_valid.contains(&true).then(|| Instant::now() + wait);
+        let deadline = (are_valid.first() == Some(&true)).then(|| Instant::now() + wait);
         let tokens = entries.into_iter().zip(are_valid).map(|(entry, is_valid)| {
             let audience = audience.clone();
             async move {
@@ -323,11 +331,15 @@ impl JwtSvids {
         let mut failure = None;
         for token in tokens {
             match token {
+                Ok((_, token)) if token.has_expired(now) && valid.is_empty() => {
+                    return Err(expired());
+                }
                 Ok((_, token)) if token.has_expired(now) => {}
                 Ok(token) => valid.push(token),
                 Err(status) if is_definite(&status) && !servers::is_of_department(&status) => {
                     return Err(status);
                 }
+                Err(status) if !is_definite(&status) && valid.is_empty() => return Err(status),
                 Err(status) => failure = failure.or(Some(status)),
             }
         }
@@ -477,11 +489,12 @@ async fn request_jwt_svid(
     };
     let mut results = requester
         .request(&[entry], ask, |rules, svid| {
-            Ok(JwtSvid::new(
-                &svid.token,
-                svid.issued_at,
-                rules.jwt(&svid.token)?,
-            ))
+            let lifetime = svid.issued_at..rules.jwt(&svid.token)?;
+            let token = JwtSvid::new(&svid.token, lifetime.start, lifetime.end);
+            Ok(token.map(|token| JwtSvid {
+                host_ahead: host_ahead(&lifetime, environment::now()),
+                ..token
+            }))
         })
         .await?;
     // There is one result for each entry.

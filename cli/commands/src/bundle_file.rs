@@ -3,7 +3,7 @@
 //! `chancery_identity::bundle` has the rules. This module adds the errors of SPIRE's command.
 
 use chancery_admin_client::error::CliError;
-use chancery_api::spire::api::types::{self, JwtKey, WitKey, X509Certificate};
+use chancery_api::spire::api::types::{self, X509Certificate};
 use chancery_identity::bundle::{
     Bundle, JwtAuthority, KEYS_MAX, X509Authority, pem_certificate, split_certificates, subject,
 };
@@ -62,7 +62,7 @@ pub(crate) fn read(
                     .iter()
                     .map(|error| format!("ignoring a key: {error}")),
             );
-            Ok(message(&bundle))
+            Ok(chancery_client::wire::bundle_message(&bundle))
         }
     }
 }
@@ -106,29 +106,6 @@ fn certificate(authority: &X509Authority) -> X509Certificate {
     X509Certificate {
         asn1: authority.der().to_vec(),
         tainted: false,
-    }
-}
-
-fn message(bundle: &Bundle) -> types::Bundle {
-    let jwt_key = |authority: &JwtAuthority| JwtKey {
-        public_key: authority.spki_der().to_vec(),
-        key_id: authority.kid().to_owned(),
-        expires_at: authority.expires_at(),
-        tainted: false,
-    };
-    let wit_key = |authority: &JwtAuthority| WitKey {
-        public_key: authority.spki_der().to_vec(),
-        key_id: authority.kid().to_owned(),
-        expires_at: authority.expires_at(),
-        tainted: false,
-    };
-    types::Bundle {
-        trust_domain: bundle.trust_domain.as_str().to_owned(),
-        x509_authorities: bundle.x509_authorities.iter().map(certificate).collect(),
-        jwt_authorities: bundle.jwt_authorities.iter().map(jwt_key).collect(),
-        wit_authorities: bundle.wit_authorities.iter().map(wit_key).collect(),
-        refresh_hint: bundle.refresh_hint,
-        sequence_number: bundle.sequence,
     }
 }
 
@@ -243,10 +220,10 @@ mod tests {
         bundle.sequence_number = 7;
         bundle.refresh_hint = 60;
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-        bundle.wit_authorities.push(WitKey {
+        bundle.wit_authorities.push(types::WitKey {
             public_key: rcgen::PublicKeyData::subject_public_key_info(&key),
             key_id: "wit-1".into(),
-            ..WitKey::default()
+            ..types::WitKey::default()
         });
         let document = written(&bundle, Form::Spiffe).unwrap();
         let again = read(document.as_bytes(), Form::Spiffe, "spiffe://other.org").unwrap();

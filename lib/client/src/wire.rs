@@ -74,6 +74,34 @@ pub fn bundle(message: &types::Bundle) -> Result<Bundle, String> {
     })
 }
 
+/// The message from which [`bundle`] returns this bundle.
+pub fn bundle_message(bundle: &Bundle) -> types::Bundle {
+    let root = |authority: &X509Authority| types::X509Certificate {
+        asn1: authority.der().to_vec(),
+        tainted: authority.is_tainted(),
+    };
+    let jwt_key = |authority: &JwtAuthority| types::JwtKey {
+        public_key: authority.spki_der().to_vec(),
+        key_id: authority.kid().to_owned(),
+        expires_at: authority.expires_at(),
+        tainted: authority.is_tainted(),
+    };
+    let wit_key = |authority: &JwtAuthority| types::WitKey {
+        public_key: authority.spki_der().to_vec(),
+        key_id: authority.kid().to_owned(),
+        expires_at: authority.expires_at(),
+        tainted: authority.is_tainted(),
+    };
+    types::Bundle {
+        trust_domain: bundle.trust_domain.as_str().to_owned(),
+        x509_authorities: bundle.x509_authorities.iter().map(root).collect(),
+        jwt_authorities: bundle.jwt_authorities.iter().map(jwt_key).collect(),
+        wit_authorities: bundle.wit_authorities.iter().map(wit_key).collect(),
+        refresh_hint: bundle.refresh_hint,
+        sequence_number: bundle.sequence,
+    }
+}
+
 /// A signed SVID that arrived at `now` (Unix seconds), with its key.
 pub fn svid(message: types::X509svid, key: Zeroizing<Vec<u8>>, now: i64) -> Svid {
     Svid {

@@ -69,6 +69,8 @@ pub struct Candidate {
     pub selectors: Vec<String>,
     /// Its hint; may be empty.
     pub hint: String,
+    /// Orders the identities of a process, before the entry ID does.
+    pub position: u64,
     /// Unix seconds.
     pub created_at: i64,
     /// What else is in the way, with a sentence about it.
@@ -154,13 +156,13 @@ impl Ranking {
     #[must_use]
     pub fn finish(mut self) -> Explanation {
         let mut candidates = std::mem::take(&mut self.matches);
-        candidates.sort_by(|a, b| (a.created_at, &a.entry_id).cmp(&(b.created_at, &b.entry_id)));
+        candidates.sort_by_cached_key(|c| (c.position, c.created_at, c.entry_id.clone()));
         let (mut matches, mut hints) = (Vec::new(), BTreeMap::new());
         for candidate in candidates {
             let oldest = hints.entry(candidate.hint.clone());
             let oldest = oldest.or_insert_with(|| candidate.entry_id.clone());
             if candidate.hint.is_empty() || *oldest == candidate.entry_id {
-                matches.push(finding(&candidate, "", String::new()));
+                matches.push(candidate);
                 continue;
             }
             let detail = format!("the older entry {oldest} has the same hint, and replaces it");
@@ -170,7 +172,7 @@ impl Ranking {
             });
         }
         matches
-            .sort_by_cached_key(|found| (found.spiffe_id != self.expected, found.entry_id.clone()));
+            .sort_by_cached_key(|c| (c.spiffe_id != self.expected, c.position, c.entry_id.clone()));
         let has_others = !self.expected.is_empty()
             && matches
                 .first()
@@ -180,7 +182,10 @@ impl Ranking {
         Explanation {
             agent_id: String::new(),
             selectors: self.selectors.iter().map(|s| without_secrets(s)).collect(),
-            matches,
+            matches: matches
+                .iter()
+                .map(|c| finding(c, "", String::new()))
+                .collect(),
             nearest: self.nearest.into_values().collect(),
             notes: [
                 (more > 0).then(|| format!("{more} more entries match.")),
@@ -316,6 +321,16 @@ mod tests {
             (vec!["old"], vec!["new"])
         );
         assert_eq!(found.nearest[0].obstacle, "hint");
+    }
+
+    #[test]
+    fn finish_lists_matches_by_position() {
+        let at = |id, position| Candidate {
+            position,
+            ..entry(id, &["unix:uid:1"])
+        };
+        let found = rank(&["unix:uid:1"], [at("a", 7), at("c", 0), at("b", 0)]);
+        assert_eq!(ids(&found.matches), ["b", "c", "a"]);
     }
 
     #[test]

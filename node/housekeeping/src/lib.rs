@@ -4,9 +4,7 @@
 //!
 //! The leader lists candidates from its memory, a bounded number at a time. The command checks each
 //! of them again by the settled time, so a wrong date prunes nothing.
-//! Pruning runs in the background: an expired entry is served
-//! until it is pruned (as by SPIRE, where expiry is no security feature), and without a leader it
-//! is pruned later.
+//! Entries are pruned within seconds, because SPIRE's agents withdraw an entry only when it is deleted.
 //!
 //! Every node runs the schedule, but only the leader prunes. So a change of leaders skips no run,
 //! and an additional one does no harm.
@@ -62,8 +60,10 @@ pub struct AgentPruning {
 /// How often each kind of record is pruned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Intervals {
-    /// Entries, join tokens and holders in the ledger.
+    /// Entries.
     pub entries: Duration,
+    /// Join tokens, and holders in the ledger.
+    pub tokens: Duration,
     /// Agents.
     pub agents: Duration,
     /// Authorities in the cluster's own bundle.
@@ -72,11 +72,12 @@ pub struct Intervals {
     pub children: Duration,
 }
 
-impl Default for Intervals {
-    /// SPIRE's intervals, for what SPIRE prunes too.
-    fn default() -> Self {
+impl Intervals {
+    /// SPIRE's intervals, for what SPIRE prunes too. That of entries applies only to `spire-server`.
+    pub fn new(is_spire_server: bool) -> Self {
         Self {
-            entries: Duration::from_secs(5 * 60),
+            entries: Duration::from_secs(if is_spire_server { 5 * 60 } else { 5 }),
+            tokens: Duration::from_secs(5 * 60),
             agents: Duration::from_secs(3_600),
             bundle: Duration::from_secs(6 * 3_600),
             children: Duration::from_secs(60),
@@ -140,8 +141,8 @@ impl Housekeeping {
     async fn run_jobs(&self) {
         let mut jobs = vec![
             (Job::Entries, self.intervals.entries),
-            (Job::JoinTokens, self.intervals.entries),
-            (Job::Holders, self.intervals.entries),
+            (Job::JoinTokens, self.intervals.tokens),
+            (Job::Holders, self.intervals.tokens),
             (Job::Bundle, self.intervals.bundle),
             (Job::Children, self.intervals.children),
             (Job::Quotas, quotas::INTERVAL),
@@ -175,12 +176,12 @@ impl Housekeeping {
             Job::JoinTokens => (
                 self.prune_join_tokens().await,
                 "Failed pruning join tokens",
-                self.intervals.entries,
+                self.intervals.tokens,
             ),
             Job::Holders => (
                 self.prune_holders().await,
                 "Failed pruning the ledger of holders",
-                self.intervals.entries,
+                self.intervals.tokens,
             ),
             Job::Agents => (
                 self.prune_agents().await,

@@ -158,6 +158,7 @@ impl Facts<'_> {
                 spiffe_id: self.id(&entry.spiffe_path),
                 selectors: entry.selectors.iter().map(text).collect(),
                 hint: entry.hint.to_string(),
+                position: entry.position().into(),
                 created_at: entry.created_at,
                 obstacle: match is_own {
                     true => self.of_agent().or_else(|| self.of_entry(&entry)),
@@ -212,7 +213,7 @@ impl Facts<'_> {
             let why = "its SPIFFE ID is locked; `chancery lock list` shows why";
             return Some((Obstacle::Lock, why.to_owned()));
         }
-        if entry.expires_at != 0 && entry.expires_at < self.now {
+        if entry.has_expired(self.now) {
             let ago = self.now.saturating_sub(entry.expires_at);
             return Some((
                 Obstacle::Expiry,
@@ -317,10 +318,14 @@ impl Facts<'_> {
                 };
                 let effect = match !own.hint.is_empty() && own.hint == other.hint {
                     _ if self.platform.is_some() => "competes with",
-                    true if (other.created_at, &other.id) < (own.created_at, &own.id) => {
+                    true if (other.position(), other.created_at, &other.id)
+                        < (own.position(), own.created_at, &own.id) =>
+                    {
                         "has the same hint, so it replaces"
                     }
-                    false if other.id < own.id => "is served before",
+                    false if (other.position(), &other.id) < (own.position(), &own.id) => {
+                        "is served before"
+                    }
                     _ => "competes with",
                 };
                 notes.insert(format!(

@@ -199,7 +199,7 @@ impl EntryRules {
         let event = job.outsider_event.as_deref();
         entry.selectors.iter().all(has)
             && entry.parent_path.as_str() == job.platform_path
-            && (entry.expires_at == 0 || entry.expires_at >= now)
+            && !entry.has_expired(now)
             && event.is_none_or(|event| self.names(entry, event))
             && !(job.may_have_forks_ref && self.relies_on_ref(entry))
             && self.prohibition(directory, entry).is_none()

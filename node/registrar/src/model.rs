@@ -10,7 +10,7 @@ use std::sync::Arc;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::Rule as Limit;
-use chancery_raft_store::model::Entry;
+use chancery_raft_store::model::{Entry, Position};
 use kube::api::DynamicObject;
 use kube::core::SelectorExt as _;
 use serde_json::Value;
@@ -62,6 +62,8 @@ pub(crate) struct Declared {
     pub(crate) entry: Entry,
     /// Its spec is [exempt](crate::custom).
     pub(crate) is_exempt: bool,
+    /// IDs of the entries that earlier rules declare for the same pod. They are created first.
+    pub(crate) earlier: Vec<String>,
 }
 
 /// The result of a rule for a pod that it selects.
@@ -77,6 +79,16 @@ pub(crate) enum Outcome {
     Failed(String),
     /// The rule is a fallback, and another rule declares an entry.
     NotNeeded,
+}
+
+impl Outcome {
+    /// The ID of the pod's entry, if the rule declares one.
+    fn id(&self) -> Option<&String> {
+        match self {
+            Self::Declared(id) | Self::Kept { id, .. } => Some(id),
+            Self::Failed(_) | Self::NotNeeded => None,
+        }
+    }
 }
 
 impl Model {
@@ -229,6 +241,7 @@ impl Model {
             let Some(key) = self.changed_pods.pop_first() else {
                 return;
             };
+            let positions = self.positions(&key, directory);
             for (origin, outcome) in self.outcomes.remove(&key).unwrap_or_default() {
                 if let (Outcome::Kept { .. }, Some(pods)) = (&outcome, self.kept.get_mut(&origin)) {
                     *pods -= 1;
@@ -243,14 +256,18 @@ impl Model {
             for pods in self.refused_pods.values_mut() {
                 pods.remove(&key);
             }
-            for (origin, result) in self.apply_rules(&key, directory) {
+            let mut earlier = Vec::new();
+            for (origin, mut result) in self.apply_rules(&key, directory) {
+                if let Some(Ok((entry, _))) = &mut result {
+                    entry.position = positions.get(&origin).copied();
+                }
                 let custom = self.rules.get(&Key::new("", &origin.name));
                 let is_exempt = custom.is_some_and(Custom::is_exempt);
                 let is_earlier_exempt = custom.is_some_and(Custom::is_earlier_exempt);
                 let outcome = match result {
                     Some(Ok((entry, None))) => {
                         self.refused_rules.remove(&origin);
-                        Outcome::Declared(self.declare(&origin, entry, is_exempt))
+                        Outcome::Declared(self.declare(&origin, entry, is_exempt, &earlier))
                     }
                     Some(Ok((entry, Some((error, limit))))) => {
                         if let Some(limit) = limit {
@@ -259,18 +276,50 @@ impl Model {
                             self.refused_rules.insert(Arc::clone(&origin));
                         }
                         *self.kept.entry(Arc::clone(&origin)).or_default() += 1;
-                        let id = self.declare(&origin, entry, is_earlier_exempt);
+                        let id = self.declare(&origin, entry, is_earlier_exempt, &earlier);
                         Outcome::Kept { id, error }
                     }
                     Some(Err(error)) => Outcome::Failed(error),
                     None => Outcome::NotNeeded,
                 };
+                earlier.extend(outcome.id().cloned());
                 self.outcomes
                     .entry(key.clone())
                     .or_default()
                     .push((origin, outcome));
             }
         }
+    }
+
+    /// The position of each rule's entry for a pod. If a change of the rule replaces that entry, the new one takes
+    /// its position, so that the pod does not turn to the identity of another rule.
+    fn positions(&self, pod: &Key, directory: &Directory) -> BTreeMap<Arc<Origin>, Position> {
+        let outcomes = self.outcomes.get(pod).into_iter().flatten();
+        let mut known: Vec<_> = outcomes
+            .filter_map(|(origin, outcome)| {
+                let id = outcome.id()?;
+                let stored = directory.entry(id).map(|entry| entry.position());
+                let position = stored.or_else(|| self.declared(id)?.entry.position)?;
+                Some((position, id, origin))
+            })
+            .collect();
+        known.sort_unstable();
+        // Among entries that are ordered by ID, a new ID could displace the first one.
+        (known.into_iter().enumerate())
+            .filter(|(place, (position, ..))| *place == 0 || *position != Position::BY_ID)
+            .map(|(_, (position, _, origin))| (Arc::clone(origin), position))
+            .collect()
+    }
+
+    /// Takes the ID of a changed entry. The entries of a pod come in the order of their rules.
+    pub(crate) fn next_changed_entry(&mut self) -> Option<String> {
+        let first = self.changed_entries.first()?;
+        let earlier = self.declared(first).into_iter().flat_map(|d| &d.earlier);
+        let next = earlier
+            .chain([first])
+            .find(|id| self.changed_entries.contains(*id))?
+            .clone();
+        self.changed_entries.take(&next)
     }
 
     /// The entry that should have this ID.
@@ -295,7 +344,7 @@ impl Model {
             .collect()
     }
 
-    /// The result of each rule that selects the pod; `None` for a fallback that is not needed.
+    /// The result of each rule that selects the pod, the oldest first; `None` for a fallback that is not needed.
     fn apply_rules(
         &self,
         key: &Key,
@@ -311,7 +360,8 @@ impl Model {
         let rules = self.rules.values().filter_map(|c| Some((c, c.applied()?)));
         let rules = rules.filter(|(_, rule)| selects(rule));
         let mut rules: Vec<_> = rules.collect();
-        rules.sort_by_key(|(_, rule)| rule.is_fallback);
+        // The sort is stable, so rules of the same second stay in the order of their names.
+        rules.sort_by_key(|(custom, rule)| (rule.is_fallback, custom.origin.created));
         let json = std::cell::LazyCell::new(|| {
             serde_json::from_str::<Value>(&pod.json).unwrap_or_default()
         });
@@ -411,13 +461,19 @@ impl Model {
         if let Some(new) = &new
             && let Some(entry) = new.applied()
         {
-            self.declare(&new.origin, entry.clone(), new.is_exempt());
+            self.declare(&new.origin, entry.clone(), new.is_exempt(), &[]);
         }
         replace(&mut self.static_entries, key, new);
     }
 
     /// Returns the ID of the entry.
-    fn declare(&mut self, origin: &Arc<Origin>, entry: Entry, is_exempt: bool) -> String {
+    fn declare(
+        &mut self,
+        origin: &Arc<Origin>,
+        entry: Entry,
+        is_exempt: bool,
+        earlier: &[String],
+    ) -> String {
         let id = entry.id.to_string();
         let all = self
             .declared
@@ -429,6 +485,7 @@ impl Model {
                 origin: Arc::clone(origin),
                 entry,
                 is_exempt,
+                earlier: earlier.to_vec(),
             },
         );
         self.changed_entries.insert(id.clone());

@@ -89,7 +89,8 @@ impl Key {
 /// A custom resource. If two declare the same, the one that sorts first applies: the older one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Origin {
-    created: i64,
+    /// Unix seconds.
+    pub(crate) created: i64,
     pub(crate) uid: String,
     pub(crate) kind: Kind,
     pub(crate) name: String,

@@ -96,6 +96,55 @@ fn statuses(model: &Model) -> Value {
         .collect()
 }
 
+/// Writes the changed entries to `directory`, with positions as `apply` gives them. Returns the paths of the
+/// declared entries in the order in which a pod receives them.
+fn write(model: &mut Model, directory: &mut Directory) -> Vec<String> {
+    model.render(usize::MAX, directory);
+    while let Some(id) = model.next_changed_entry() {
+        if let (Some(declared), None) = (model.declared(&id), directory.entry(&id)) {
+            let sequence = directory.entry_count() as u64 + 1;
+            let entry = Entry {
+                sequence,
+                position: declared.entry.position.or(Some(sequence.into())),
+                ..declared.entry.clone()
+            };
+            let key = chancery_raft_store::view::Table::Entries.key(id.as_bytes());
+            let row = prost::Message::encode_to_vec(&entry);
+            directory.absorb_row(&key, Some(&row)).unwrap();
+        }
+    }
+    let mut all = entries(model);
+    all.sort_by_key(|entry| directory.entry(&entry.id).unwrap().position());
+    all.iter()
+        .map(|entry| entry.spiffe_path.to_string())
+        .collect()
+}
+
+#[test]
+fn entries_of_a_pod_keep_the_order_of_their_rules() {
+    let created = |name: &str, path: &str, second: u8| {
+        let mut rule = rule(name, path, json!({}));
+        let time = json!(format!("2026-01-01T00:00:0{second}Z"));
+        rule.1.metadata.creation_timestamp = serde_json::from_value(time).unwrap();
+        rule
+    };
+    let objects = [
+        pod("p", "web"),
+        created("z", "/1", 1),
+        created("b", "/2", 2),
+        created("c", "/3", 2),
+        created("a", "/4", 3),
+    ];
+    let mut model = model(json!({}), &objects);
+    let mut directory = Directory::default();
+    assert_eq!(write(&mut model, &mut directory), ["/1", "/2", "/3", "/4"]);
+    set(&mut model, &created("z", "/edited", 1), true);
+    assert_eq!(
+        write(&mut model, &mut directory),
+        ["/edited", "/2", "/3", "/4"]
+    );
+}
+
 #[test]
 fn rule_with_all_fields_renders_them() {
     let spec = json!({

@@ -241,7 +241,7 @@ impl Writer {
         let directory = self.state.local();
         let (mut batch, mut bytes) = (Batch::default(), 0);
         for _ in 0..BATCH_ITEMS_MAX {
-            let Some(id) = model.changed_entries.pop_first() else {
+            let Some(id) = model.next_changed_entry() else {
                 // Only now, when all entries that replace them are in this or an earlier batch.
                 let Some(id) = self.obsolete.pop_first() else {
                     break;

@@ -95,8 +95,8 @@ pub struct Config {
     pub health_paths: HealthPaths,
     /// Public HTTPS endpoints: trust bundle and OIDC discovery.
     pub web: Web,
-    /// Whether the log has SPIRE's format.
-    pub logs_as_spire: bool,
+    /// Whether the program runs as `spire-server`, so that its log and the order of entries are SPIRE's.
+    pub is_spire_server: bool,
     /// The file.
     pub written: crate::values::Written,
 }

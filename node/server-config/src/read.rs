@@ -193,7 +193,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
         health,
         health_paths,
         web: web?,
-        logs_as_spire: false,
+        is_spire_server: false,
         written: Default::default(),
     })
 }

@@ -100,6 +100,7 @@ impl Api {
             pacing,
             limits,
             return_within: config.agents.return_within,
+            is_spire_server: config.is_spire_server,
             attestors: with_plugin_attestors(parts, attestors(config, attestor_files, state)),
             audit: audit.clone(),
             ledger: issuance.ledger.clone(),

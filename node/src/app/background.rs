@@ -136,7 +136,7 @@ pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
     let Parts {
         config, cluster, ..
     } = parts;
-    let intervals = Intervals::default();
+    let intervals = Intervals::new(config.is_spire_server);
     #[cfg(feature = "faults")]
     let intervals = super::faults::housekeeping_intervals(intervals);
     let housekeeping = Housekeeping::new(

@@ -32,6 +32,7 @@ pub(super) fn housekeeping_intervals(default: Intervals) -> Intervals {
     let every = variable("CHANCERY_FAULT_PRUNE_EVERY_MS").map(Duration::from_millis);
     every.map_or(default, |every| Intervals {
         entries: every,
+        tokens: every,
         agents: every,
         bundle: every,
         children: every,

@@ -102,7 +102,7 @@ fn first_lines(error: &anyhow::Error) -> Vec<String> {
 }
 
 fn follow_program_name(config: &mut Config, host: &Host<'_>) {
-    config.logs_as_spire = host.is_spire_server;
+    config.is_spire_server = host.is_spire_server;
     if let Some(Upstream::Disk(disk)) = &mut config.upstream {
         disk.key_may_be_open = host.is_spire_server;
     }

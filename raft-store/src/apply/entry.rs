@@ -40,7 +40,7 @@ pub(super) fn create_one(
 }
 
 /// An entry of `set` may be similar to another one of that set. So a renamed entry is created before
-/// the old one is deleted, and its workloads keep their identity.
+/// the old one is deleted, and its workloads keep their identity. It also keeps its position.
 pub(super) fn create_in(
     txn: &mut Txn<'_>,
     limits: &mut Confinement,
@@ -55,7 +55,9 @@ pub(super) fn create_in(
     }
     let similarity = Similarity::of(draft);
     // Look for a similar entry first: controllers learn from it that they need not create one.
-    if let Some(existing) = txn.similar_entry(draft, &similarity)?
+    let similar = txn.similar_entry(draft, &similarity)?;
+    let inherited = similar.as_ref().map(Entry::position);
+    if let Some(existing) = similar
         && (set.is_none()
             || txn
                 .set_of(&Table::Entries.key(existing.id.as_bytes()))?
@@ -80,8 +82,11 @@ pub(super) fn create_in(
     if let Err(stop) = limits.take_room(txn, None, draft) {
         return stopped(stop);
     }
+    let sequence = txn.next_sequence()?;
+    let position = inherited.or(draft.position).unwrap_or(sequence.into());
     let entry = Entry {
-        sequence: txn.next_sequence()?,
+        sequence,
+        position: txn.is_upgraded()?.then_some(position),
         revision_number: 0,
         created_at: txn.creation_second(&draft.id)?,
         ..draft.clone()

@@ -7,7 +7,7 @@ use crate::model::Entry;
 /// See [`super::Command::CreateEntries`].
 #[derive(Clone, PartialEq, Message)]
 pub struct CreateEntries {
-    /// Without sequence, revision and creation time, which `apply` sets.
+    /// Without sequence, revision and creation time, which `apply` sets. It also sets a missing position.
     #[prost(message, repeated, tag = "1")]
     pub entries: Vec<Entry>,
 }

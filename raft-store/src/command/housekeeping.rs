@@ -99,7 +99,7 @@ impl EntryFields {
 }
 
 impl EntryUpdate {
-    /// Returns `entry` with the new values. Its id, sequence, revision and creation time stay.
+    /// Returns `entry` with the new values. Its id, sequence, position, revision and creation time stay.
     pub fn onto(&self, entry: &Entry) -> Entry {
         let fields = self.fields.unwrap_or_default();
         let mut changed = entry.clone();

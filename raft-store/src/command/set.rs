@@ -229,6 +229,7 @@ impl SetObject {
             (Self::Entry(wanted), Self::Entry(stored)) => {
                 let updated = Entry {
                     sequence: stored.sequence,
+                    position: stored.position,
                     revision_number: stored.revision_number,
                     created_at: stored.created_at,
                     selectors: stored.selectors.clone(),

@@ -1,9 +1,11 @@
 //! Registration entries.
 
+mod position;
 mod wire;
 
 use prost::Message;
 
+pub use self::position::Position;
 use super::{Shared, Text};
 
 /// A selector of an entry or an agent.
@@ -43,7 +45,7 @@ pub struct Entry {
     pub admin: bool,
     /// The SPIFFE ID may request a downstream CA certificate.
     pub downstream: bool,
-    /// Unix seconds at which the entry may be pruned; 0 is never.
+    /// The last Unix second in which it issues SVIDs; 0 if it never expires.
     pub expires_at: i64,
     /// DNS SANs, in order.
     pub dns_names: Shared<Vec<String>>,
@@ -61,6 +63,8 @@ pub struct Entry {
     pub jwt_svid_include_jti: bool,
     /// Seconds; 0 stands for the cluster's default.
     pub wit_svid_ttl: i32,
+    /// `None` in entries from before feature level 25. A new entry without one follows all others.
+    pub position: Option<Position>,
 }
 
 // With the two counts of an `Arc`, an entry fits the allocator's size class of 192 bytes.
@@ -70,6 +74,16 @@ impl Entry {
     /// Encoded size of an entry at most: each authorized agent keeps it in memory, and a page of
     /// entries must fit a response.
     pub const BYTES_MAX: usize = 256 << 10;
+
+    /// Its place among the identities of a process. Entries with the same position are ordered by ID.
+    pub fn position(&self) -> Position {
+        self.position.unwrap_or(Position::BY_ID)
+    }
+
+    /// Whether it has expired at `now` (Unix seconds).
+    pub fn has_expired(&self, now: i64) -> bool {
+        self.expires_at != 0 && self.expires_at < now
+    }
 
     /// Whether it only names a host or admits a department's server, so that nobody has written it.
     pub fn is_automatic(&self) -> bool {

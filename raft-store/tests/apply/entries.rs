@@ -2,7 +2,7 @@
 
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::EntryResult;
-use chancery_raft_store::model::{Entry, Selector};
+use chancery_raft_store::model::{Entry, Position, Selector};
 use chancery_raft_store::view::Table;
 
 use super::{START_MS, World};
@@ -145,5 +145,26 @@ fn create_deleted_entry_gets_a_later_creation_time() {
         world.of(Table::DeletedEntries),
         0,
         "it is remembered no longer than needed"
+    );
+}
+
+#[test]
+fn create_gives_positions_only_from_feature_level_25() {
+    let mut world = World::new();
+    let mut create = |level, id: &str, position| {
+        world.change_cluster(|cluster| cluster.feature_level = level);
+        world.create(vec![Entry {
+            position,
+            ..entry(id, "/p", &format!("/{id}"), &["a"])
+        }]);
+        world.entry(id).unwrap().position
+    };
+    assert_eq!(create(24, "old", None), None);
+    assert_eq!(create(24, "old-import", Some(Position::BY_ID)), None);
+    assert_eq!(create(25, "z", None), Some(3.into()));
+    assert_eq!(create(25, "a", None), Some(4.into()));
+    assert_eq!(
+        create(25, "import", Some(Position::BY_ID)),
+        Some(Position::BY_ID)
     );
 }

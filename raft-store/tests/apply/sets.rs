@@ -79,3 +79,20 @@ fn apply_set_that_touches_another_set_changes_nothing() {
         assert!(world.entry("a").is_some() && world.entry("b").is_none());
     }
 }
+
+#[test]
+fn apply_set_renamed_entry_keeps_its_position() {
+    let mut world = World::new();
+    let changes = [(SetAction::Create, "a"), (SetAction::Create, "b")];
+    let revision = run(&mut world, command("s", 0, &changes)).revision;
+    world.ok(Command::ApplySet(ApplySet {
+        set: "s".into(),
+        revision,
+        changes: vec![SetChange {
+            action: SetAction::Create.into(),
+            object: Some(SetObject::Entry(entry("z", "/host", "/a", &["a"]))),
+        }],
+    }));
+    let [a, b, renamed] = ["a", "b", "z"].map(|id| world.entry(id).unwrap().position());
+    assert!(renamed == a && a < b);
+}

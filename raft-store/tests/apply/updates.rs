@@ -49,6 +49,7 @@ fn other() -> Entry {
         disable_x509_svid_prefetch: true,
         jwt_svid_include_jti: true,
         wit_svid_ttl: 77,
+        position: Some(999.into()),
     }
 }
 
@@ -76,6 +77,7 @@ fn update_every_field_keeps_id_sequence_and_creation_time() {
     let expected = Entry {
         id: "1".into(),
         sequence: before.sequence,
+        position: before.position,
         revision_number: 1,
         created_at: START_MS / 1000,
         ..other()

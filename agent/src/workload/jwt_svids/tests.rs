@@ -81,6 +81,24 @@ async fn get_token_by_concurrent_callers_signs_once() {
 }
 
 #[tokio::test]
+async fn get_token_of_an_updated_entry_requests_a_new_one_only_for_another_digest() {
+    let (entry, bundle) = entry(Host::default().entry("a", &["unix:uid:1"], ""));
+    let (_signer, tokens) = fake_server(3);
+    let get = async |revision, digest| {
+        let entry = Entry {
+            revision,
+            svid_digest: vec![digest],
+            ..entry.clone()
+        };
+        let token = tokens.get(&entry, audience(&["x"]), &bundle).await;
+        token.expect("is signed")
+    };
+    let before = get(0, 1).await;
+    assert_eq!(before, get(1, 1).await);
+    assert_ne!(before, get(2, 2).await);
+}
+
+#[tokio::test]
 async fn get_token_of_a_recreated_entry_requests_a_new_one() {
     let (entry, bundle) = entry(Host::default().entry("a", &["unix:uid:1"], ""));
     let (_signer, tokens) = fake_server(3);
@@ -212,25 +230,29 @@ async fn get_token_that_arrives_expired_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn get_all_while_servers_hang_returns_the_valid_tokens() {
+async fn get_all_while_servers_hang_leaves_out_any_token_but_the_first() {
     let host = Host::default()
         .entry("a", &["unix:uid:1"], "")
         .entry("b", &["unix:uid:1"], "");
     let snapshot = host.snapshot();
     let identities = snapshot.identities.values();
     let entries: Vec<_> = identities.map(|i| Arc::clone(&i.entry)).collect();
-    let (_signer, tokens) = fake_server(1);
+    let (server, tokens) = fake_server(1);
     let get = |entries: &[Arc<Entry>]| {
         tokens.get_all(entries.to_vec(), audience(&["x"]), &snapshot.bundle)
     };
-    get(&entries[1..]).await.expect("is signed");
+    get(&entries[..1]).await.expect("is signed");
     // The state after a caller gave up.
     tokens.is_failing.store(true, Ordering::Relaxed);
     let began = Instant::now();
     let some = get(&entries).await.expect("one is valid");
     let ids: Vec<_> = some.iter().map(|(entry, _)| entry.id.as_str()).collect();
-    assert_eq!(ids, ["b"]);
+    assert_eq!(ids, ["a"]);
     assert!(began.elapsed() < INCOMPLETE_WAIT);
+    server.permits.close();
+    let reversed: Vec<_> = entries.iter().rev().cloned().collect();
+    let status = get(&reversed).await.expect_err("the first is missing");
+    assert_eq!(status.code(), Code::Unavailable);
 }
 
 #[tokio::test]

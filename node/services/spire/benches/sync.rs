@@ -47,6 +47,8 @@ fn answer(criterion: &mut Criterion) {
         trust_domain: TrustDomain::parse("example.org").unwrap(),
         entries: entries.map(Arc::new).collect(),
         mask: None,
+        details: None,
+        server_time: None,
     };
     group.bench_function(BenchmarkId::new("encoded", count), |bencher| {
         bencher.iter(|| snapshot.whole().unwrap().encode_to_vec());

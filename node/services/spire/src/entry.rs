@@ -3,8 +3,10 @@
 
 mod batch;
 pub mod convert;
+pub mod details;
 mod encoder;
 mod filter;
+mod hints;
 pub(crate) mod recreated;
 mod response_cache;
 pub mod sync;
@@ -29,12 +31,13 @@ use chancery_grpc_service::grpc_service;
 use chancery_identity::id::TrustDomain;
 use chancery_identity::swarm::is_within;
 use chancery_platform::Platforms;
-use chancery_raft_store::model::Entry as Record;
+use chancery_raft_store::model::{Entry as Record, Position};
 use chancery_raft_store::view::Table;
 use chancery_web::federation::Federation;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::details::Details;
 use self::filter::Filter;
 use self::recreated::Recreated;
 use self::response_cache::ResponseCache;
@@ -45,6 +48,8 @@ use crate::watch::Watches;
 const PATH_PREFIX: &str = "chancery-path-prefix";
 /// Metadata of `BatchCreateEntry` and `BatchUpdateEntry`: also writes entries that let one team reach another.
 const FORCE: &str = "chancery-force";
+/// Metadata of `BatchCreateEntry`: the entries are imported from SPIRE, and keep their order by ID.
+const ORDER_BY_ID: &str = "chancery-order-by-id";
 
 pub(crate) struct EntryService {
     state: StateHandle,
@@ -54,6 +59,8 @@ pub(crate) struct EntryService {
     watches: Watches,
     response_cache: ResponseCache,
     recreated: Recreated,
+    /// All new entries are ordered by ID.
+    is_spire_server: bool,
 }
 
 impl EntryService {
@@ -64,8 +71,10 @@ impl EntryService {
         platforms: Platforms,
         watches: Watches,
         recreated: Recreated,
+        is_spire_server: bool,
     ) -> Self {
         Self {
+            is_spire_server,
             recreated,
             state,
             trust_domain,
@@ -100,6 +109,7 @@ impl EntryService {
         entries()
             .filter_map(|entry| warnings::of_entry(&directory, entry))
             .chain(of_sets)
+            .chain(hints::warnings(&directory, sight, entries()))
             .chain(unmatched.into_iter().map(|(_, text)| text))
             .collect()
     }
@@ -133,6 +143,11 @@ impl EntryService {
 }
 
 type SyncResponses = BoxStream<'static, Result<api::SyncAuthorizedEntriesResponse, Status>>;
+
+fn has_flag<T>(request: &Request<T>, name: &str) -> bool {
+    let value = request.metadata().get(name);
+    value.is_some_and(|value| value == "true")
+}
 
 /// A stream of one response.
 fn single(response: api::SyncAuthorizedEntriesResponse) -> SyncResponses {
@@ -245,11 +260,9 @@ impl Entry for EntryService {
         let author = batch::Author {
             actor: &actor,
             sight: &sight,
-            is_forced: request
-                .metadata()
-                .get(FORCE)
-                .is_some_and(|value| value == "true"),
+            is_forced: has_flag(&request, FORCE),
         };
+        let is_by_id = self.is_spire_server || has_flag(&request, ORDER_BY_ID);
         let request = request.into_inner();
         batch::check_size(&request.entries)?;
         wait_for_first_bundles(&self.federation, &request.entries).await;
@@ -259,6 +272,7 @@ impl Entry for EntryService {
             &author,
             self.trust_domain(),
             request.entries,
+            is_by_id.then_some(Position::BY_ID),
             mask,
         )
         .await?;
@@ -289,10 +303,7 @@ impl Entry for EntryService {
         let author = batch::Author {
             actor: &actor,
             sight: &sight,
-            is_forced: request
-                .metadata()
-                .get(FORCE)
-                .is_some_and(|value| value == "true"),
+            is_forced: has_flag(&request, FORCE),
         };
         let request = request.into_inner();
         wait_for_first_bundles(&self.federation, &request.entries).await;
@@ -367,6 +378,10 @@ impl Entry for EntryService {
     ) -> Result<Response<Self::SyncAuthorizedEntriesStream>, Status> {
         let caller = calling_agent(&request)?.clone();
         let authorization = CallAuthorization::of(&self.state, &self.trust_domain, &request)?;
+        let wants_details = has_flag(
+            &request,
+            api::SyncAuthorizedEntriesResponse::DETAILS_METADATA,
+        );
         let mut requests = request.into_inner();
         let Some(first) = sync::next_request(&mut requests).await? else {
             return Ok(Response::new(Box::pin(futures::stream::empty())));
@@ -379,10 +394,14 @@ impl Entry for EntryService {
         let cached = authorization
             .read(|directory| {
                 let cached = self.response_cache.get(directory, path, mask, &admins);
-                cached.ok_or_else(|| directory.authorized_entries_with_basis(path))
+                cached.filter(|_| !wants_details).ok_or_else(|| {
+                    let (entries, basis) = directory.authorized_entries_with_basis(path);
+                    let details = wants_details.then(|| Details::new(directory, &entries));
+                    (entries, basis, details)
+                })
             })
             .await?;
-        let (mut entries, basis) = match cached {
+        let (mut entries, basis, details) = match cached {
             Ok(response) => return Ok(Response::new(single(response))),
             Err(entries) => entries,
         };
@@ -392,6 +411,8 @@ impl Entry for EntryService {
             trust_domain: self.trust_domain().clone(),
             entries,
             mask,
+            details,
+            server_time: wants_details.then(|| details::server_time(&self.state)),
         };
         if let Some(response) = snapshot.whole() {
             if is_final {

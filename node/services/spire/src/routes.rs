@@ -84,6 +84,8 @@ pub struct SpireServices {
     pub uptime: Stopwatch,
     /// The SVID that this node presents to clients.
     pub server_svid: ServerSvid,
+    /// Whether the program runs as `spire-server`.
+    pub is_spire_server: bool,
 }
 
 impl SpireServices {
@@ -125,6 +127,7 @@ impl SpireServices {
                 self.platforms.clone(),
                 self.watches.clone(),
                 recreated,
+                self.is_spire_server,
             )))
             .with(SvidServer::from_arc(Arc::clone(&svid)))
             .with(SigningServer::from_arc(svid))

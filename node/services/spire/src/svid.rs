@@ -178,9 +178,10 @@ impl SvidService {
     ) -> Result<Vec<Result<Arc<Entry>, Status>>, Status> {
         self.state.ensure_seen(seen.unwrap_or(0)).await?;
         let look_up = || {
+            let now = self.state.cluster_time().unix_seconds();
             let directory = self.state.local();
             ids.iter()
-                .map(|id| look_up_entry(&directory, agent, id))
+                .map(|id| look_up_entry(&directory, agent, id, now))
                 .collect::<Vec<_>>()
         };
         let local = look_up();
@@ -248,12 +249,14 @@ enum Lookup {
     Invalid,
 }
 
-fn look_up_entry(directory: &Directory, agent: &SpiffeId, id: &str) -> Lookup {
+/// An entry that has expired at `now` (Unix seconds) counts as missing: a newer state may extend it.
+fn look_up_entry(directory: &Directory, agent: &SpiffeId, id: &str, now: i64) -> Lookup {
     if EntryId::parse(id).is_err() {
         return Lookup::Invalid;
     }
     directory
         .authorized_entry(agent.path(), id)
+        .filter(|entry| !entry.has_expired(now))
         .map_or(Lookup::Missing, Lookup::Authorized)
 }
 

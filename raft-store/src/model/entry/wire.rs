@@ -5,7 +5,7 @@ use prost::bytes::{Buf, BufMut};
 use prost::encoding::{self, DecodeContext, WireType, bool, int32, int64, string, uint64};
 use prost::{DecodeError, Message};
 
-use super::Entry;
+use super::{Entry, Position};
 use crate::model::text::{INLINE_MAX, Text};
 
 /// Implements [`Message`]. Each field has its number, and the module that encodes it.
@@ -71,6 +71,7 @@ fields! {
     17 disable_x509_svid_prefetch: bool,
     18 jwt_svid_include_jti: bool,
     19 wit_svid_ttl: int32,
+    20 position: position,
 }
 
 fn is_set<T: Default + PartialEq>(value: &T) -> bool {
@@ -87,6 +88,32 @@ mod strings {
     pub(super) use prost::encoding::string::{
         encode_repeated as encode, encoded_len_repeated as encoded_len, merge_repeated as merge,
     };
+}
+
+mod position {
+    use super::{Buf, BufMut, DecodeContext, DecodeError, Position, WireType, uint64};
+
+    pub(super) fn encode(tag: u32, value: &Option<Position>, buf: &mut impl BufMut) {
+        if let Some(position) = *value {
+            uint64::encode(tag, &position.into(), buf);
+        }
+    }
+
+    pub(super) fn encoded_len(tag: u32, value: &Option<Position>) -> usize {
+        value.map_or(0, |position| uint64::encoded_len(tag, &position.into()))
+    }
+
+    pub(super) fn merge(
+        wire_type: WireType,
+        value: &mut Option<Position>,
+        buf: &mut impl Buf,
+        ctx: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        let mut number = 0;
+        uint64::merge(wire_type, &mut number, buf, ctx)?;
+        *value = Some(number.into());
+        Ok(())
+    }
 }
 
 mod text {

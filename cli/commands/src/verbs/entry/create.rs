@@ -64,6 +64,7 @@ impl Create {
             "" => Spool::of(&self.entry()?, session.host())?,
             path => data::entries(path, session.host())?,
         };
+        super::check_expiry(&entries, session.host())?;
         super::warn_of_selectors(&entries, session)?;
         let mut client = client(session).await?;
         let sent = parts::send(session, entries, async |session, entries| {

@@ -196,6 +196,28 @@ async fn client(session: &Session<'_, '_>) -> Result<EntryClient<Channel>, CliEr
     Ok(EntryClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX))
 }
 
+/// Refuses entries that would never issue an SVID. `spire-server` sends them, as SPIRE does.
+fn check_expiry(entries: &Spool<Entry>, host: &Host<'_>) -> Result<(), CliError> {
+    if host.is_spire_server {
+        return Ok(());
+    }
+    for (number, entry) in (1..).zip(entries.iter()) {
+        let expires_at = entry?.expires_at;
+        if expires_at != 0 && expires_at < host.now_unix_s {
+            let which = match entries.count() {
+                1 => "the entry".to_owned(),
+                _ => format!("entry {number}"),
+            };
+            return Err(CliError::Message(format!(
+                "the expiry of {which} is in the past: {}. entryExpiry is a Unix time, not a duration; {} is in one hour",
+                text::rfc3339(expires_at),
+                host.now_unix_s + 3_600
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Warns of selectors that can never match. The entries are sent all the same, as SPIRE does.
 fn warn_of_selectors(
     entries: &Spool<Entry>,

@@ -432,11 +432,15 @@ impl Server {
             let results = answer.results.into_iter();
             results.map(|r| (r.status, r.entry)).collect()
         } else {
-            let call = client.batch_create_entry(request(BatchCreateEntryRequest {
+            let mut create = request(BatchCreateEntryRequest {
                 entries,
                 // If a similar entry exists, the response contains it for comparison.
                 output_mask: None,
-            }));
+            });
+            // Workloads keep the first identity that SPIRE gave them.
+            let value = tonic::metadata::MetadataValue::from_static("true");
+            create.metadata_mut().insert("chancery-order-by-id", value);
+            let call = client.batch_create_entry(create);
             let answer = self.call(session, DOING, call).await?;
             let results = answer.results.into_iter();
             results.map(|r| (r.status, r.entry)).collect()

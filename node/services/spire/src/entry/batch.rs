@@ -17,7 +17,7 @@ use chancery_raft_store::command::{
     Actor, Breach, Command, CreateEntries, DeleteEntries, EntryResult, EntryUpdate, Outcome, Rule,
     UpdateEntries,
 };
-use chancery_raft_store::model::Entry;
+use chancery_raft_store::model::{Entry, Position};
 use chancery_raft_store::{Directory, Refusal};
 use prost::Message;
 use tonic::{Code, Status};
@@ -62,17 +62,22 @@ pub(super) fn check_size(entries: &[types::Entry]) -> Result<(), Status> {
     check_response_size(bytes)
 }
 
+/// Without a `position`, each entry follows all earlier ones.
 pub(super) async fn create(
     state: &StateHandle,
     author: &Author<'_>,
     trust_domain: &TrustDomain,
     entries: Vec<types::Entry>,
+    position: Option<Position>,
     mask: Option<&types::EntryMask>,
 ) -> Result<Vec<Created>, Status> {
     let Author { actor, sight, .. } = *author;
     let batch = Batch::validate(entries, |entry| {
         let has_id = !entry.id.is_empty();
-        let draft = convert::draft(trust_domain, entry)?;
+        let draft = Entry {
+            position,
+            ..convert::draft(trust_domain, entry)?
+        };
         if author.needs_check() {
             check_separation(&state.local(), &draft, None)?;
         }

@@ -181,7 +181,7 @@ mod tests {
                 id: id.into(), sequence: 7, spiffe_path: spiffe_path.into(), parent_path: parent_path.into(),
                 selectors, x509_svid_ttl, jwt_svid_ttl, wit_svid_ttl, federates_with: federates_with.into(),
                 admin, downstream, expires_at, dns_names: dns_names.into(), revision_number, store_svid, hint: hint.into(), created_at,
-                disable_x509_svid_prefetch, jwt_svid_include_jti,
+                disable_x509_svid_prefetch, jwt_svid_include_jti, position: None,
             }
         }
     }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_admission::gate::CallAuthorization;
+use chancery_api::chancery::watch::v1::ServerTime;
 use chancery_api::spire::api::server::entry::v1 as api;
 use chancery_api::spire::api::types;
 use chancery_common_services::page::PAGE_BYTES_MAX;
@@ -21,6 +22,7 @@ use chancery_raft_store::model::Entry;
 use futures::Stream;
 use tonic::{Code, Status, Streaming};
 
+use super::details::{DETAILS_BYTES_MAX, Details};
 use super::encoder::EntryEncoder;
 
 /// Entries or revision numbers in one response.
@@ -38,6 +40,10 @@ pub struct Snapshot {
     pub entries: Vec<Arc<Entry>>,
     /// Fields in the response; all fields without a mask.
     pub mask: Option<types::EntryMask>,
+    /// Only for Chancery's agent.
+    pub details: Option<Details>,
+    /// Only for Chancery's agent.
+    pub server_time: Option<ServerTime>,
 }
 
 /// What the stream sends or reads next.
@@ -171,6 +177,7 @@ impl Snapshot {
         api::SyncAuthorizedEntriesResponse {
             entry_revisions,
             more: rest.next().is_some(),
+            server_time: self.server_time,
             ..Default::default()
         }
     }
@@ -195,18 +202,23 @@ impl Snapshot {
         let (total, mut taken) = (entries.len(), 0);
         let mut encoder = EntryEncoder::new(&self.trust_domain, self.mask);
         let mut fields = Vec::with_capacity(total.min(PAGE_SIZE) * ENTRY_BYTES_EXPECTED);
+        let mut entry_details = Vec::new();
         for entry in entries.take(PAGE_SIZE) {
             let before = fields.len();
             encoder.append(entry, &mut fields);
-            if fields.len() > PAGE_BYTES_MAX && taken > 0 {
+            if fields.len() + entry_details.len() * DETAILS_BYTES_MAX > PAGE_BYTES_MAX && taken > 0
+            {
                 fields.truncate(before);
                 break;
             }
+            entry_details.extend(self.details.as_ref().map(|details| details.of(entry)));
             taken += 1;
         }
         let page = api::SyncAuthorizedEntriesResponse {
             encoded_entries: fields.into(),
             more: taken < total,
+            entry_details,
+            server_time: self.server_time,
             ..Default::default()
         };
         (page, taken)
@@ -237,6 +249,8 @@ mod tests {
             trust_domain: TrustDomain::parse("example.org").unwrap(),
             entries: (0..count).map(entry).collect(),
             mask: None,
+            details: None,
+            server_time: None,
         }
     }
 

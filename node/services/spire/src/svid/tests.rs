@@ -57,11 +57,23 @@ fn lookups(entries: &[Option<&str>]) -> Vec<Lookup> {
 }
 
 #[test]
+fn look_up_entry_after_its_expiry_is_missing() {
+    let entry = Entry {
+        expires_at: 100,
+        ..Entry::clone(&entry("job", agent().path()))
+    };
+    let directory = directory(Some("1"), &[Arc::new(entry)]);
+    let look = |now| look_up_entry(&directory, &agent(), "job", now);
+    assert!(matches!(look(100), Lookup::Authorized(_)));
+    assert!(matches!(look(101), Lookup::Missing));
+}
+
+#[test]
 fn look_up_entry_of_another_agent_is_missing() {
     let mine = entry("mine", agent().path());
     let other = entry("other", "/spire/agent/b");
     let directory = directory(Some("1"), &[mine, other]);
-    let look = |id: &str| look_up_entry(&directory, &agent(), id);
+    let look = |id: &str| look_up_entry(&directory, &agent(), id, 0);
     assert!(matches!(look("mine"), Lookup::Authorized(e) if e.id == "mine"));
     assert!(matches!(look("other"), Lookup::Missing));
     assert!(matches!(look("nobody"), Lookup::Missing));

@@ -20,6 +20,7 @@ use super::AdminPaths;
 use crate::bundle::convert as bundles;
 use crate::bundle::own::OwnBundle;
 use crate::entry::convert as entries;
+use crate::entry::details::{DETAILS_BYTES_MAX, Details};
 
 /// Entries in one message.
 const PAGE_SIZE: usize = 500;
@@ -52,6 +53,7 @@ pub(super) struct AgentState {
     pub(super) feed_index: u64,
     /// Sorted by ID.
     entries: Vec<Arc<Entry>>,
+    details: Details,
     /// Bundles of other trust domains, sorted by name.
     federated: Vec<Arc<FederatedBundle>>,
     /// API addresses of the members.
@@ -108,6 +110,7 @@ impl AgentState {
             feed_index,
             federated,
             nodes: known.cloned().collect(),
+            details: Details::new(directory, &entries),
             entries,
             own: None,
             refused: Some(Arc::clone(directory.locks().refused_ids())),
@@ -160,8 +163,8 @@ impl AgentState {
             context.update(&(bytes.len() as u64).to_be_bytes());
             context.update(bytes);
         };
-        // An agent that comes from a node without `has_rights` must receive its entries again.
-        field(b"entries with rights");
+        // An agent that comes from a node without `entry_details` must receive its entries again.
+        field(b"entries with details");
         for entry in &self.entries {
             field(entry.id.as_bytes());
             field(&entry.revision_number.to_be_bytes());
@@ -272,7 +275,7 @@ impl AgentState {
         if before.is_some() && changed.is_empty() && tail == api::Update::default() {
             return Vec::new();
         }
-        let mut parts = entry_messages(trust_domain, changed);
+        let mut parts = entry_messages(trust_domain, changed, &self.details);
         // Bundles can be as large as a page, and then need a message of their own.
         let entry_bytes = parts.last().map_or(0, api::Update::encoded_len);
         if entry_bytes > 0 && entry_bytes + tail.encoded_len() > PAGE_BYTES_MAX {
@@ -280,6 +283,7 @@ impl AgentState {
         }
         let last = parts.len() - 1;
         tail.entries = std::mem::take(&mut parts[last].entries);
+        tail.entry_details = std::mem::take(&mut parts[last].entry_details);
         tail.holds = self.digest();
         parts[last] = tail;
         for (at, part) in parts.iter_mut().enumerate() {
@@ -300,18 +304,23 @@ pub(super) fn is_below_upstream(directory: &Directory) -> bool {
 }
 
 /// Splits entries into messages of limited size; returns at least one.
-fn entry_messages(trust_domain: &TrustDomain, entries: Vec<&Entry>) -> Vec<api::Update> {
+fn entry_messages(
+    trust_domain: &TrustDomain,
+    entries: Vec<&Entry>,
+    details: &Details,
+) -> Vec<api::Update> {
     let mut messages = Vec::new();
     let (mut current, mut bytes) = (api::Update::default(), 0);
     for entry in entries {
         let message = entries::message(trust_domain, entry, Some(&chancery_api::AGENT_ENTRY_MASK));
-        let size = page::field_bytes(&message);
+        let size = page::field_bytes(&message) + DETAILS_BYTES_MAX;
         let is_full = current.entries.len() == PAGE_SIZE || bytes + size > PAGE_BYTES_MAX;
         if is_full && !current.entries.is_empty() {
             messages.push(std::mem::take(&mut current));
             bytes = 0;
         }
         current.entries.push(message);
+        current.entry_details.push(details.of(entry));
         bytes += size;
     }
     messages.push(current);
@@ -361,6 +370,7 @@ mod tests {
         AgentState {
             refused: None,
             feed_index: 7,
+            details: Details::default(),
             entries,
             federated: Vec::new(),
             nodes: vec!["a:1".into()],
@@ -470,6 +480,11 @@ mod tests {
             .map(|part| (part.entries.len(), part.more))
             .collect();
         assert_eq!(sizes, [(500, true), (500, true), (201, false)]);
+        assert!(
+            parts
+                .iter()
+                .all(|part| part.entry_details.len() == part.entries.len())
+        );
         assert!(parts[0].holds.is_empty());
         assert_eq!(parts[2].holds, new.digest());
     }

@@ -46,6 +46,7 @@ pub(super) use self::wait_agents::{requested_wait, wait_for_agents};
 pub use self::watchers::Watches;
 use self::watchers::{OpenStream, Watcher};
 use crate::bundle::own::OwnBundleCache;
+use crate::entry::details::server_time;
 
 /// Time for the agent to send its first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -196,7 +197,8 @@ impl Subscription {
     /// The next update; `None` if the agent has disconnected, or is to open another stream.
     async fn next(&mut self) -> Result<Option<api::Update>, Status> {
         loop {
-            if let Some(part) = self.parts.pop_front() {
+            if let Some(mut part) = self.parts.pop_front() {
+                part.server_time = (!part.more).then(|| server_time(&self.service.state));
                 return Ok(Some(part));
             }
             if self.agent_state.is_none() {
