@@ -39,6 +39,7 @@ locked_person() {
     chain_of_guests
     prints 'invited:erin' at 1 lock -person carol -reason test
     all_has_ended
+    refuses 'locked.*unlock -person' at 1 invite admin carol
     at 1 unlock -person carol
     all_has_ended
 }

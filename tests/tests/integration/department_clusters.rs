@@ -28,6 +28,11 @@ fn department_retire_removes_all_that_it_has() -> anyhow::Result<()> {
 }
 
 #[test]
+fn department_retire_needs_its_clusters_confirmation_or_force() -> anyhow::Result<()> {
+    run("department_clusters.sh", "retire_while_off")
+}
+
+#[test]
 fn enrolment_of_another_department_is_refused() -> anyhow::Result<()> {
     run("department_clusters.sh", "wrong_enrolment")
 }

@@ -130,6 +130,26 @@ retire() {
     is_well 1
 }
 
+retire_while_off() {
+    first
+    refuses 'no cluster to replace' at 1 invite department shpo -sharedTrustDomain -replaces
+    lacks shpo at 1 department list
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
+    at 1 invite department lab -isolated | set_up 3 join
+    for n in 2 3; do start "$n"; done
+    for n in 2 3; do eventually prints "$(cluster_id "$n")" at 1 cluster children; stop "$n"; done
+
+    refuses 'suspended, but not deleted.*-force' at 1 department retire shop -yes
+    at 1 department show shop
+    launch 2
+    eventually at 1 department retire shop -yes
+    lacks 'not confirmed' cat last
+    refuses suspended at 2 x509 mint -spiffeID "$S/shop/late"
+
+    prints 'has not confirmed.*may issue' at 1 department retire lab -yes -force
+    lacks 'shop|lab' at 1 department list
+}
+
 wrong_enrolment() {
     first
     at 1 invite department lab -sharedTrustDomain | set_up 2 join

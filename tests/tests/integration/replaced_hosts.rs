@@ -23,6 +23,16 @@ fn host_remove_ends_only_what_depends_on_the_host() -> anyhow::Result<()> {
 }
 
 #[test]
+fn locked_machine_cannot_replace_itself() -> anyhow::Result<()> {
+    run("replaced_hosts.sh", "locked_machine")
+}
+
+#[test]
+fn editor_cannot_take_away_a_host_with_entries_of_others() -> anyhow::Result<()> {
+    run("replaced_hosts.sh", "foreign_entries")
+}
+
+#[test]
 fn lists_show_no_unused_token() -> anyhow::Result<()> {
     run("replaced_hosts.sh", "unused_tokens")
 }

@@ -66,6 +66,53 @@ locked_name() {
     refuses 'banned.*-replaces' at 1 invite host db
 }
 
+locked_machine() {
+    first
+    host 1 db ''
+    stop db
+    again() { at 1 invite host db -replaces >line && chancery-agent join -dir db <line; }
+    at 1 lock -host db -reason test
+    refuses 'Reinstall.*unlock -host' again
+    # Without its SVID, it is still the same machine.
+    mv db/chancery-agent.data/agent.json .
+    refuses 'unlock -host' again
+    mv agent.json db/chancery-agent.data
+    at 1 agent evict -spiffeID db
+    refuses 'unlock -host' again
+    hosts 0
+
+    chancery-agent set-aside -dir db -yes
+    again
+    run_agent db
+    eventually is_signed_for db
+    at 1 agent ban -spiffeID db
+    stop db
+    refuses 'agent evict' again
+}
+
+foreign_entries() {
+    first
+    at 1 department create pay
+    mkdir pay
+    host 1 pay/h ''
+    at 1 invite admin eddy -role editor -department pay | as eddy login -invitation
+    at 1 invite admin ella -role editor -all | as ella login -invitation
+    at 1 invite admin rita -role responder -department pay | as rita login -invitation
+    for person in eddy ella; do
+        refuses 'depend on this host' as "$person" host remove pay/h -yes
+        refuses 'depend on this host' as "$person" host group pay/h
+        for verb in evict ban; do refuses 'depend on this host' as "$person" agent "$verb" -spiffeID pay/h; done
+    done
+    refuses 'depend on this host' as rita agent evict -spiffeID pay/h
+    is_signed_for pay/h
+    as rita agent ban -spiffeID pay/h
+
+    at 1 entry delete -entryID "$(at 1 entry show -spiffeID "$S/web" | awk '/^Entry ID/ { print $4 }')"
+    as eddy host group pay/h
+    as eddy agent evict -spiffeID pay/h
+    hosts 0
+}
+
 groups() {
     first
     entry pool web

@@ -613,6 +613,7 @@ fn entry_delete_accepts_one_id_or_a_file() {
     assert!(outcome.success, "{}", outcome.err);
     let outcome = server.run("entry delete -entryID web");
     assert!(!outcome.success);
+    assert_eq!(outcome.out, "\n\nFailed to delete 1 entries\n");
     assert_eq!(
         outcome.err,
         "Failed to delete entry with ID web (code: NotFound, msg: \"entry not found\")\n\

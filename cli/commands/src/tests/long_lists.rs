@@ -206,7 +206,8 @@ fn entry_delete_many_ids_have_one_summary() {
     };
     let server = FakeServer::start(ids.chunks(2_000).map(deleted));
     let outcome = server.run_with_input("entry delete -file -", &format!(r#"{{"ids":{ids:?}}}"#));
-    let end = "ID: 2000\n\n\n\n\nDeleted 2000 entries successfully, but failed to delete 1 entries";
+    let end =
+        "ID: 2000\n\n\n\n\nDeleted 2000 entries successfully, but failed to delete 1 entries\n";
     assert!(outcome.out.starts_with("Deleted entry with ID: 1\n") && outcome.out.ends_with(end));
     let requests: Vec<BatchDeleteEntryRequest> = server.requests();
     assert!(

@@ -250,7 +250,8 @@ impl New {
                     refuse_if_running(session, message.replaces).await?;
                 }
                 Preparation::EnsureDepartment(kind) => {
-                    kind.ensure_department(session, &message.name).await?;
+                    kind.ensure_department(session, &message.name, message.replaces_name)
+                        .await?;
                 }
                 Preparation::DefaultToOwnDepartment => {
                     message.department = own_department(session).await?.unwrap_or_default();

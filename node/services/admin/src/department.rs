@@ -27,6 +27,10 @@ use tonic::{Request, Response, Status};
 /// How long `suspend` waits for the reports of a department's clusters, and how often it looks.
 const CLUSTERS_WAIT: Duration = Duration::from_secs(2);
 const CLUSTERS_INTERVAL: Duration = Duration::from_millis(25);
+/// `retire` waits longer, because it fails without these reports.
+const RETIRE_WAIT: Duration = Duration::from_secs(10);
+/// Metadata of `RetireDepartment`: also deletes a department whose cluster may still issue.
+const FORCE: &str = "chancery-force";
 
 pub(crate) struct DepartmentsService {
     pub(crate) state: StateHandle,
@@ -120,23 +124,22 @@ impl DepartmentsService {
         .map(drop)
     }
 
-    /// Returns the IDs of the department's clusters that have not reported its suspension in time.
-    async fn wait_for_suspension(&self, name: &str) -> Vec<String> {
-        let limit = Instant::now() + CLUSTERS_WAIT;
+    /// Waits until `is_running` is false for the department. Returns false if that takes longer than `wait`.
+    async fn wait_for_stop(
+        &self,
+        name: &str,
+        wait: Duration,
+        is_running: impl Fn(&Directory, &Department) -> bool + Send,
+    ) -> bool {
+        let limit = Instant::now() + wait;
         loop {
-            let usage = {
+            let has_stopped = {
                 let directory = self.state.local();
                 let department = directory.departments().get(name);
-                department.and_then(|department| self.message(&directory, department, false).usage)
+                department.is_none_or(|department| !is_running(&directory, department))
             };
-            let running = usage
-                .unwrap_or_default()
-                .clusters
-                .into_iter()
-                .filter(|cluster| !cluster.suspended);
-            let running = Vec::from_iter(running.map(|cluster| cluster.cluster_id));
-            if running.is_empty() || limit <= Instant::now() {
-                return running;
+            if has_stopped || limit <= Instant::now() {
+                return has_stopped;
             }
             tokio::time::sleep(CLUSTERS_INTERVAL).await;
         }
@@ -247,7 +250,11 @@ impl Departments for DepartmentsService {
         self.act(&request, Command::SuspendDepartment).await?;
         let name = &request.get_ref().name;
         let waited = propagation::wait(&self.state, Response::new(()));
-        let (waited, _) = tokio::join!(waited, self.wait_for_suspension(name));
+        let confirmed = self.wait_for_stop(name, CLUSTERS_WAIT, |directory, department| {
+            let usage = self.message(directory, department, false).usage;
+            usage.is_some_and(|usage| usage.clusters.iter().any(|cluster| !cluster.suspended))
+        });
+        let (waited, _) = tokio::join!(waited, confirmed);
         let mut response = self.read(&request, name)?;
         *response.metadata_mut() = waited.into_parts().0;
         let department = self.state.local().departments().get(name).cloned();
@@ -290,17 +297,32 @@ impl Departments for DepartmentsService {
         if request.get_ref().dry_run {
             return Ok(Response::new(plan()?.report));
         }
-        // A cluster that is cut off keeps its last record, which must be one that stops it.
+        // A cluster learns of its suspension only while the department exists.
         let named = || DepartmentName { name: name.clone() };
         self.write(&request, name, Command::SuspendDepartment(named()))
             .await?;
-        let unconfirmed = self.wait_for_suspension(name).await;
+        let is_forced = request.metadata().get(FORCE).is_some_and(|v| v == "true");
+        let wait = match is_forced {
+            true => CLUSTERS_WAIT,
+            false => RETIRE_WAIT,
+        };
+        let has_stopped = self
+            .wait_for_stop(name, wait, |directory, department| {
+                retire::may_still_issue(directory, department, self.state.own_clock())
+            })
+            .await;
+        if !has_stopped && !is_forced {
+            return Err(Status::failed_precondition(format!(
+                "department {name} is suspended, but not deleted: its cluster has not confirmed the suspension, and may \
+                 still issue SVIDs. Start or reconnect that cluster, and repeat this command. If it is gone for good, add -force"
+            )));
+        }
         let mut removal = plan()?;
         removal.carry_out(&self.state, actor).await?;
         self.write(&request, name, Command::DeleteDepartment(named()))
             .await?;
-        removal.report.notes.extend(unconfirmed.into_iter().map(|id| {
-            format!("Its cluster {id} has not confirmed that it has stopped. It issues SVIDs until you switch it off, or its CA expires.")
+        removal.report.notes.extend((!has_stopped).then(|| {
+            "Its cluster has not confirmed the suspension, and can no longer learn of it. Whenever it runs, it may issue SVIDs until its CA expires.".to_owned()
         }));
         Ok(propagation::wait(&self.state, Response::new(removal.report)).await)
     }

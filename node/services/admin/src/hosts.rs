@@ -1,18 +1,17 @@
 //! `chancery.host.v1.Hosts`: counts, groups and removes hosts.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chancery_admission::call::permit;
 use chancery_api::chancery::host::v1 as api;
 use chancery_api::chancery::host::v1::hosts_server::Hosts;
 use chancery_cluster::state_handle::{StateHandle, breach_status};
-use chancery_common_services::{notice, propagation, sight, status};
+use chancery_common_services::{dependents, notice, propagation, sight, status};
 use chancery_department::sight::Sight;
 use chancery_grpc_service::grpc_service;
 use chancery_inspect::host_names;
 use chancery_raft_store::command::{Breach, Rule, SetHostGroup};
-use chancery_raft_store::model::{Agent, Entry, LockKind, LockOwner, Right};
+use chancery_raft_store::model::{Agent, LockKind, LockOwner, Right};
 use chancery_raft_store::{Command, Directory, Refusal};
 use tonic::{Request, Response, Status};
 
@@ -30,6 +29,14 @@ impl Hosts for HostsService {
     ) -> Result<Response<api::ConfirmGroupResponse>, Status> {
         self.state.ensure_latest().await?;
         let path = host_names::path_of_name(&self.state.local(), &request.get_ref().name);
+        // For a name that the caller cannot see, the error must not depend on its entries.
+        if sight(&self.state, &request)?.has_path(&path)
+            && let Some(rights) = permit(&request)?.rights()
+        {
+            let directory = self.state.local();
+            let agents = Vec::from_iter(directory.hosts_named(&path));
+            dependents::check(&directory, rights, &agents, Some(&path))?;
+        }
         let command = Command::SetHostGroup(SetHostGroup {
             path: path.clone(),
             is_group: true,
@@ -91,8 +98,11 @@ impl Hosts for HostsService {
                     check_eviction(&directory, agent, |name| rights.within(Right::Revoke, name))
                 })?;
             }
+            if let Some(rights) = permit.rights() {
+                dependents::check(&directory, rights, &agents, name.as_deref())?;
+            }
             (
-                plan(&directory, &sight, &agents, name.as_deref(), now)?,
+                plan(&directory, &sight, &agents, name.as_deref(), now),
                 name,
             )
         };
@@ -175,21 +185,13 @@ fn plan(
     agents: &[&Arc<Agent>],
     name: Option<&str>,
     now: i64,
-) -> Result<Removal, Status> {
+) -> Removal {
     let mut removal = Removal::default();
     removal.add_hosts(directory, sight, agents);
     if let Some(name) = name {
         removal.add_invitations(directory, now, |one| one.name == name);
     }
-    let entries = used_only_by(directory, agents, name);
-    if !entries
-        .iter()
-        .all(|entry| entry.is_automatic() || sight.has_path(&entry.spiffe_path))
-    {
-        return Err(Status::permission_denied(
-            "entries outside your departments depend on this host; ask an administrator of the cluster",
-        ));
-    }
+    let entries = dependents::used_only_by(directory, agents, name);
     removal.add_entries(directory, entries.into_iter());
     let notes = &mut removal.report.notes;
     notes.extend(agents.iter().find(|agent| agent.attestation_type != Agent::JOIN_TOKEN).map(|agent| {
@@ -198,37 +200,5 @@ fn plan(
     notes.extend(agents.iter().any(|agent| !agent.locked && now < agent.expires_at).then(|| {
         "SVIDs that it has received stay valid until they expire. For a stolen host, run `chancery lock -host` before you remove it.".to_owned()
     }));
-    Ok(removal)
-}
-
-/// The entries that no other host receives, or could receive by a name that stays.
-fn used_only_by<'a>(
-    directory: &'a Directory,
-    agents: &[&'a Arc<Agent>],
-    name: Option<&'a str>,
-) -> Vec<&'a Arc<Entry>> {
-    // Another entry may give the same ID to other hosts, which then receive the entries below it too.
-    let name = name.filter(|name| {
-        directory
-            .entries_named(name)
-            .all(|entry| entry.is_automatic())
-    });
-    let mut todo = Vec::from_iter(agents.iter().map(|agent| agent.path.as_str()).chain(name));
-    let mut gone = BTreeSet::from_iter(todo.iter().copied());
-    // By SPIFFE path, how many entries still issue it.
-    let (mut left, mut entries) = (BTreeMap::new(), Vec::new());
-    while let Some(parent) = todo.pop() {
-        for entry in directory.entries_of_parent_after(parent, 0) {
-            entries.push(entry);
-            let path = entry.spiffe_path.as_str();
-            let count = left
-                .entry(path)
-                .or_insert_with(|| directory.entries_named(path).count());
-            *count -= 1;
-            if *count == 0 && !directory.is_confirmed_group(path) && gone.insert(path) {
-                todo.push(path);
-            }
-        }
-    }
-    entries
+    removal
 }

@@ -13,6 +13,7 @@
 
 pub mod batch;
 pub mod cluster_id;
+pub mod dependents;
 pub mod notice;
 pub mod page;
 pub mod propagation;

@@ -13,7 +13,7 @@ use chancery_department::record::check_name;
 use chancery_identity::id::SpiffeId;
 use chancery_issuance::upstream::parent::Enrolment;
 use chancery_raft_store::command::CreateInvitation;
-use chancery_raft_store::model::{Invitation, Invited, Naming, Right, Role};
+use chancery_raft_store::model::{Invitation, Invited, LockKind, Naming, Right, Role};
 use chancery_raft_store::{Command, Directory};
 use chancery_setup::InvitationLine;
 use tonic::{Response, Status};
@@ -59,6 +59,7 @@ impl InvitationsService {
             (Invited::Host, _) => invitation.name.trim_start_matches('/').to_owned(),
             _ => "the department".to_owned(),
         };
+        self.check_person(permit, &invitation)?;
         let ttl = within("ttl", request.ttl, HOUR, 7 * DAY)
             .map_err(Status::invalid_argument)?
             .into();
@@ -83,6 +84,21 @@ impl InvitationsService {
             response,
             stored.and_then(|stored| self.limitation(&directory, stored)),
         ))
+    }
+
+    /// Refuses to invite a person who could not sign in. Only a caller who may give the role learns of the lock.
+    fn check_person(&self, permit: &Permit, invitation: &Invitation) -> Result<(), Status> {
+        let may_invite = permit
+            .rights()
+            .is_none_or(|(rights, _)| rights.within(Right::Administer, &invitation.department));
+        let (directory, subject) = (self.state.local(), invitation.binding().subject);
+        let lock = directory.locks().of(LockKind::Person, &subject).next();
+        match invitation.kind() == Invited::Admin && may_invite && lock.is_some() {
+            true => Err(Status::failed_precondition(format!(
+                "{subject} is locked, and could not sign in; run `chancery unlock -person {subject}` first"
+            ))),
+            false => Ok(()),
+        }
     }
 
     /// Says what a new invitation does not do, although its creator may expect it.

@@ -6,6 +6,7 @@ use chancery_base::host_name;
 use chancery_config::HostPort;
 use chancery_identity::id::SpiffeId;
 use chancery_raft_store::Directory;
+use chancery_raft_store::model::{LockKind, NameClaim, NameHolders};
 use tokio::net::TcpStream;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
@@ -30,6 +31,27 @@ pub(crate) fn has_name(directory: &Directory, agent_id: &str, name: &str) -> Opt
             .entries_named(name)
             .any(|alias| alias.parent_path.as_bytes() == id.path().as_bytes()),
     )
+}
+
+/// The SPIFFE ID of the locked or banned host whose state the joiner has. A lock outlasts an eviction, and an agent
+/// that has dropped its SVID is still known by its machine.
+pub(crate) fn barred_host(
+    directory: &Directory,
+    holders: &NameHolders,
+    claim: &NameClaim,
+) -> Option<String> {
+    let same_machine = holders
+        .hosts
+        .iter()
+        .filter(|host| host.machine == claim.machine);
+    let mut paths = same_machine
+        .map(|host| &host.path)
+        .chain([&claim.former_agent]);
+    paths.find_map(|path| {
+        let id = directory.spiffe_id(path);
+        let is_locked = directory.locks().of(LockKind::Host, &id).next().is_some();
+        (is_locked || directory.agent(path).is_some_and(|agent| agent.is_banned())).then_some(id)
+    })
 }
 
 /// When the agent's current SVID expires; `None` if the agent cannot continue without a new token.

@@ -382,13 +382,16 @@ impl InvitationsService {
         claim: &NameClaim,
         is_dry_run: bool,
     ) -> Result<(), Status> {
+        let barred = joiner::barred_host(&self.state.local(), holders, claim);
+        if let Some(id) = barred.filter(|_| !is_dry_run || claim.naming() == Naming::Replacement) {
+            return Err(Status::failed_precondition(format!(
+                "this machine has the state of a locked or banned host, and -replaces is only for a new or reinstalled \
+                 machine. Reinstall it. Or, if you trust it, lift the lock with `chancery unlock -host {id}`, or the ban \
+                 with `chancery agent evict -spiffeID {id}`"
+            )));
+        }
         let former = self.state.local().agent(&claim.former_agent).cloned();
         let admitted = match former {
-            Some(former)
-                if former.is_banned() && claim.naming() != Naming::Replacement && !is_dry_run =>
-            {
-                Err(Refusal::HostNameLocked)
-            }
             // A running host only checks the invitation, even if its machine has another name by now.
             Some(former)
                 if is_dry_run && holders.single() == Some(&former) && !former.is_banned() =>

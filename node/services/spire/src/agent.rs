@@ -29,16 +29,17 @@ use chancery_cluster::state_handle::breach_status;
 use chancery_common_services::notice;
 use chancery_common_services::page::{self, PageRequest};
 use chancery_common_services::status::{self, Subject};
-use chancery_common_services::{propagation, sight, wire};
+use chancery_common_services::{dependents, propagation, sight, wire};
 use chancery_department::sight::Sight;
 use chancery_grpc_service::grpc_service;
 use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_inspect::host_names::alias_of;
 use chancery_issuance::signing::SvidSigner;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{AgentPath, Command, CreateJoinToken};
 use chancery_raft_store::command::{Breach, Rule};
 use chancery_raft_store::model::{
-    Agent as Record, AuthorityKind, Entry, JoinToken as StoredToken, Right,
+    Agent as Record, AuthorityKind, Entry, JoinToken as StoredToken, Right, Rights,
 };
 use chancery_raft_store::standing::IdRights;
 use chancery_transport::Caller;
@@ -98,6 +99,11 @@ impl AgentService {
         command: Command,
         done: &'static str,
     ) -> Result<Response<()>, Status> {
+        if let Some((rights, right)) = permit.rights() {
+            self.state.ensure_latest().await?;
+            let is_ban = matches!(command, Command::BanAgent(_));
+            self.check_dependents((rights, right), id, is_ban)?;
+        }
         let outcome = self.state.write(permit.actor(), command).await?;
         if let Some((rights, right)) = permit
             .rights()
@@ -117,6 +123,31 @@ impl AgentService {
             .map_err(|refusal| refused(id, status::refused(refusal, "agent")))?;
         tracing::info!(spiffe_id = %id, "{done}");
         Ok(propagation::wait(&self.state, Response::new(())).await)
+    }
+
+    /// Keeps a department from stopping the identities of others, except by a responder's ban.
+    fn check_dependents(
+        &self,
+        (rights, right): (&Rights, Right),
+        id: &SpiffeId,
+        is_ban: bool,
+    ) -> Result<(), Status> {
+        let directory = self.state.local();
+        let Some(agent) = directory.agent(id.path()) else {
+            return Ok(());
+        };
+        let owner = directory.owner_of(agent);
+        // `apply` refuses the hosts of others, without showing that they exist.
+        if owner.is_empty()
+            || !rights.within(right, owner)
+            || rights.everywhere(Right::Respond)
+            || is_ban && rights.within(Right::Respond, owner)
+        {
+            return Ok(());
+        }
+        let name = alias_of(&directory, &Sight::default(), &agent.path)
+            .filter(|name| !directory.name_holders(name).is_group());
+        dependents::check(&directory, (rights, right), &[agent], name)
     }
 
     /// What a ban leaves to do; `None` if the agent has no identities.

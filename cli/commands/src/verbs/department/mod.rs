@@ -16,6 +16,7 @@ use chancery_api::chancery::department::v1::{
 };
 use chancery_base::printable;
 use clap::{Args, Subcommand};
+use tonic::metadata::AsciiMetadataValue;
 
 pub(super) use self::kind::DepartmentKind;
 
@@ -76,6 +77,9 @@ pub(crate) struct Retire {
     name: String,
     #[command(flatten)]
     consent: super::removal::Consent,
+    /// Also deletes a department whose cluster has not confirmed that it has stopped; that cluster may keep issuing
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -104,15 +108,21 @@ impl Verb {
             Self::Update(verb) => verb.run(session).await,
             Self::Enrol(verb) => verb.run(session).await,
             Self::List(_) => list(session).await,
-            Self::Retire(Retire { name, consent, .. }) => {
+            Self::Retire(Retire {
+                name,
+                consent,
+                force,
+                ..
+            }) => {
                 let client = client(session).await?;
                 let retire = |dry_run| {
                     let (mut client, name) = (client.clone(), name.clone());
-                    async move {
-                        client
-                            .retire_department(request(RetireDepartmentRequest { name, dry_run }))
-                            .await
+                    let mut request = request(RetireDepartmentRequest { name, dry_run });
+                    if *force {
+                        let value = AsciiMetadataValue::from_static("true");
+                        request.metadata_mut().insert("chancery-force", value);
                     }
+                    async move { client.retire_department(request).await }
                 };
                 consent
                     .run(session, &format!("Retired the department {name}."), retire)

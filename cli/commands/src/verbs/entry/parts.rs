@@ -124,9 +124,14 @@ impl<R: Message + Default> Sent<R> {
             Ok(text.out)
         });
         long_list::text(session, "", results.count(), successes)?;
-        session.out(&(wording.summary)(results.count() - failures, failures))?;
+        let summary = (wording.summary)(results.count() - failures, failures);
+        session.out(&summary)?;
         if failures == 0 {
             return stopped.map_or(Ok(()), Err);
+        }
+        // SPIRE does not end this line.
+        if !summary.is_empty() && !session.host().is_spire_server {
+            session.out("\n")?;
         }
         for text in texts() {
             session.err(&text?.err)?;

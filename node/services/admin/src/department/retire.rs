@@ -1,9 +1,10 @@
 //! What goes with a department that is retired.
 
 use chancery_department::sight::Sight;
+use chancery_department::{clusters, health};
 use chancery_inspect::host_names::host_name;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::Department;
+use chancery_raft_store::model::{ChildStanding, Department};
 use chancery_telemetry::rfc3339;
 
 use crate::removal::Removal;
@@ -59,20 +60,19 @@ pub(super) fn plan(directory: &Directory, department: &Department, now: i64) -> 
         keys.map(|key| format!("{:.48}", key.id)).chain(bundle),
     );
 
-    let cas = directory.downstream_cas();
-    let cas =
-        cas.filter(|ca| department.has_server(&ca.caller_path) && directory.is_trusted(ca, now));
     let notes = &mut removal.report.notes;
-    notes.extend(cas.map(|ca| ca.expires_at).max().map(|until| {
+    notes.extend(ca_valid_until(directory, department, now).map(|until| {
         format!(
             "Its CA stays valid until {}, and whoever has its servers' disks can sign any ID until then. Destroy the disks, or \
              end it sooner with `chancery rotate -compromised -kind x509`.",
             rfc3339(until)
         )
     }));
-    notes.extend((!department.enrolled.is_empty()).then(|| {
-        "Its cluster stops issuing. Switch off its servers, and the hosts that are connected to them.".to_owned()
-    }));
+    notes.extend(
+        (!department.enrolled.is_empty()).then(|| {
+            "Switch off its servers, and the hosts that are connected to them.".to_owned()
+        }),
+    );
     let assigned = directory
         .agents_after(0)
         .filter(|agent| directory.owner_of(agent) == name && !is_its_host(agent));
@@ -83,4 +83,38 @@ pub(super) fn plan(directory: &Directory, department: &Department, now: i64) -> 
         .map(|names| format!("These hosts were only assigned to it, and stay: {names}.")),
     );
     removal
+}
+
+/// Whether the department has a cluster with a valid CA that has not reported its suspension.
+pub(super) fn may_still_issue(directory: &Directory, department: &Department, now: i64) -> bool {
+    let has_ca = match department.is_isolated() {
+        // It renews its own root.
+        true => clusters::is_bound(directory, department),
+        false => ca_valid_until(directory, department, now).is_some(),
+    };
+    // The parent refuses a cluster that another has replaced, so that one can never confirm.
+    let records = directory.departments().health().filter(|record| {
+        let child = directory.child(&record.path, &record.cluster_id);
+        department.has_server(&record.path)
+            && directory.downstream_entry(&record.path).is_some()
+            && !child.is_some_and(|child| {
+                matches!(
+                    child.standing(),
+                    ChildStanding::Replaced | ChildStanding::Retired
+                )
+            })
+    });
+    let reports = Vec::from_iter(
+        records.filter_map(|record| health::reports(directory, record, now).into_iter().next()),
+    );
+    has_ca && (reports.is_empty() || reports.iter().any(|report| !report.suspended))
+}
+
+/// When the last CA expires that this cluster has signed for the department; `None` if none is valid.
+fn ca_valid_until(directory: &Directory, department: &Department, now: i64) -> Option<i64> {
+    directory
+        .downstream_cas()
+        .filter(|ca| department.has_server(&ca.caller_path) && directory.is_trusted(ca, now))
+        .map(|ca| ca.expires_at)
+        .max()
 }
