@@ -133,6 +133,19 @@ groups() {
     for dir in d e; do token_host 1 "$dir" spire-style; done
     for dir in d e; do eventually is_signed_for "$dir"; done
     lacks hosts_share_name at 1 cluster status
+
+    # Earlier releases left aliases like these, without a group. A new leader searches for them.
+    for dir in f g; do
+        token=$(at 1 token generate | awk '/^Token/ { print $2 }')
+        id=$S/spire/agent/join_token/$token
+        token_host 1 "$dir" '' "$token"
+        eventually at 1 agent show -spiffeID "$id"
+        at 1 entry create -parentID "$id" -spiffeID "$S/twin" -selector "spiffe_id:$id"
+    done
+    stop 1; start 1
+    eventually prints 'hosts_share_name' at 1 cluster status -output json
+    at 1 host group twin
+    eventually lacks hosts_share_name at 1 cluster status -output json
 }
 
 remove() {

@@ -5,8 +5,6 @@ use chancery_admin_client::host::Host;
 use chancery_admin_client::pages::Pages;
 use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_admin_client::text;
-use chancery_api::chancery::cluster::v1::StatusRequest;
-use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::department::v1::ListDepartmentsRequest;
 use chancery_api::chancery::department::v1::departments_client::DepartmentsClient;
 use chancery_api::chancery::invite::v1 as api;
@@ -15,6 +13,7 @@ use chancery_base::printable;
 use chancery_config::HostPort;
 use clap::{Args, Subcommand};
 
+use super::cluster::refuse_if_running;
 use super::department::DepartmentKind;
 use crate::flags::seconds;
 use crate::view::{Named, View};
@@ -303,33 +302,6 @@ fn instructions(invitation: &api::Invitation) -> String {
         printable(&whom),
         text::date(invitation.expires_at)
     )
-}
-
-/// With a mistyped ID, the new server would remove a healthy one.
-async fn refuse_if_running(session: &mut Session<'_, '_>, id: u64) -> Result<(), CliError> {
-    let mut client = ClusterClient::new(session.channel().await?);
-    // The invitation reports the same failure.
-    let Ok(status) = session
-        .call(client.status(request(StatusRequest::default())))
-        .await
-    else {
-        return Ok(());
-    };
-    let id = id.to_string();
-    let Some(running) = status.members.iter().find(|m| m.id == id && m.reachable) else {
-        return Ok(());
-    };
-    let lost: String = status
-        .members
-        .iter()
-        .filter(|member| !member.reachable)
-        .map(|member| format!(" Node {} is unreachable; did you mean that one?", member.id))
-        .collect();
-    Err(CliError::Message(format!(
-        "node {id} ({}) is running, and would be removed when the new server joins.{} To replace it all the same, add -force",
-        printable(&running.api),
-        printable(&lost)
-    )))
 }
 
 /// The name of the department that the whole cluster belongs to.
