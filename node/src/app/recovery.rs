@@ -51,7 +51,8 @@ pub(super) async fn replace_cluster(
     if record.cluster_id != *cluster && !is_empty {
         tracing::warn!(
             "[recovery] has no effect: it names cluster {cluster}, and this node belongs to cluster {}. If the \
-             recovery is complete, remove the section",
+             recovery is complete, remove the section. To restore a backup again with other settings, set recovery.cluster_id to \
+             this node's cluster",
             record.cluster_id
         );
         return Ok(Some(peer_port));

@@ -36,6 +36,8 @@ pub(crate) struct Options {
     /// Peer addresses of servers that are known to have left the former cluster.
     pub(crate) standing_by: Vec<String>,
     pub(crate) purpose: Purpose,
+    /// What a repeated restore must have too.
+    pub(crate) deciding_flags: Vec<String>,
 }
 
 /// What becomes of the new cluster.
@@ -62,6 +64,7 @@ impl Options {
             },
             accept_new_roots: flags.accept_new_roots,
             stolen_cluster: flags.stolen_cluster.clone(),
+            deciding_flags: super::repeat::deciding_flags(flags),
             ..Self::default()
         }
     }
@@ -78,6 +81,7 @@ impl Options {
             accept_new_roots: recovery.accept_new_roots,
             stolen_cluster: recovery.stolen_cluster.clone(),
             standing_by,
+            deciding_flags: vec!["[recovery]".to_owned()],
             ..Self::default()
         }
     }

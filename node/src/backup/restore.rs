@@ -17,12 +17,11 @@ use super::checks::{Candidate, Checked, Options, Purpose};
 use super::exchange::{DataDir, failed};
 use super::from_store::{Base, later_logs};
 use super::key_files::{OpenKeys, write_private};
+use super::repeat::RESTORED_FROM;
 use super::roots::{self, InToken};
 use super::{Backup, BackupError, Renewed, ReplayReport, beginning, input, install, new_store};
 use crate::app::LockedDataDir;
 
-/// File in the data directory by which a repeated restore recognises its own work.
-const RESTORED_FROM: &str = "restored-from";
 /// Folder in the data directory with the admin logs that came with the backup.
 const RESTORED_LOGS: &str = "restored-audit";
 
@@ -34,6 +33,8 @@ pub(crate) struct Restore<'a> {
     keys_to_import: OpenKeys,
     /// It runs on a machine of the former cluster.
     keeps_own_disk: bool,
+    /// By this, a repeated restore recognises its own work.
+    record: String,
 }
 
 impl Backup {
@@ -129,6 +130,7 @@ impl Backup {
         .flatten()
         .map(Path::to_owned)
         .collect();
+        let record = self.record(options)?;
         let mut checked = Candidate {
             baseline,
             facts: self.facts.clone(),
@@ -143,26 +145,8 @@ impl Backup {
             checked,
             keys_to_import: OpenKeys::default(),
             keeps_own_disk: false,
+            record,
         })
-    }
-
-    /// Whether the node in this data directory was restored from this backup.
-    pub(crate) fn is_restored_in(&self, data_dir: &Path) -> bool {
-        std::fs::read_to_string(data_dir.join(RESTORED_FROM))
-            .is_ok_and(|origin| origin == self.origin())
-    }
-
-    fn origin(&self) -> String {
-        let node = self
-            .survey
-            .header
-            .origin
-            .as_ref()
-            .map_or(0, |origin| origin.node_id);
-        format!(
-            "{} {node} {}\n",
-            self.survey.header.cluster_id, self.survey.applied.index
-        )
     }
 }
 
@@ -198,7 +182,7 @@ impl Restore<'_> {
             let path = staged.path().join(name);
             write_private(&path, bytes).map_err(failed("cannot write", &path))
         };
-        write(RESTORED_FROM, backup.origin().as_bytes())?;
+        write(RESTORED_FROM, self.record.as_bytes())?;
         if checked.purpose == Purpose::Replace {
             backup
                 .server_svids()

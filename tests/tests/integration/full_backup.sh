@@ -73,6 +73,7 @@ files() {
     # As if it was interrupted before its last file.
     rm new/chancery.toml
     touch new/chancery.keys/.new-0
+    refuses 'without options, and this command is with -skipReplay' restore backup.age -recoveryKeyFile key -skipReplay
     lacks 'Restored cluster' restore backup.age -recoveryKeyFile key
     cmp {new,gone}/hosts.pem
     test ! -e elsewhere
@@ -140,6 +141,8 @@ newer_root() {
     printf '%s\n' 'issuance.agent_ttl = "6s"' >>extra
     first -recoveryKeyFile key
     refuses 'node 1 .* is running.*-force' at 1 invite server -replaces 1
+    refuses 'node 1 .* is running.*-force' at 1 cluster token -replaces 1
+    at 1 cluster token -replaces 1 -force
     host 1 web ''
     host 1 db ''
     full 1 .

@@ -15,6 +15,11 @@ fn restore_with_a_root_for_each_node_continues_with_the_prepared_one() -> anyhow
 }
 
 #[test]
+fn restore_repeated_with_other_options_is_refused() -> anyhow::Result<()> {
+    run("repeated")
+}
+
+#[test]
 fn restore_undoes_only_the_named_mistake() -> anyhow::Result<()> {
     run("mistake")
 }

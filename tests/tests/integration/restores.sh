@@ -94,10 +94,52 @@ mistake() {
     leave
     refuses 'no later change matches' restore -file backups/*.age -undoFrom "$from" -undoActor somebody
     refuses 'begins earlier' restore -file backups/*.age -undoFrom 2020-01-01
+    restore -file backups/*.age -skipReplay
+    refuses 'cluster rejoin -config 1/chancery.toml -yes' restore -file backups/*.age -undoFrom "$from"
+    chancery cluster rejoin -config 1/chancery.toml -yes
     prints 'uid:[0-9]+ deleted entry mistaken' restore -file backups/*.age -undoFrom "$from"
+    prints already restore -file backups/*.age -undoFrom "$from"
+    refuses 'with -undoFrom .*, and this command is without options' restore -file backups/*.age
     start 1
     eventually prints '/mistaken$' fetch web
     lacks '/meant$' fetch web
+}
+
+repeated() {
+    begin
+    entry doomed
+    save_and_change_ca
+    eventually at 1 audit archive archive
+    at 1 entry delete -entryID doomed
+    stop 1
+    local aside=(chancery set-aside -dir 2 -yes)
+
+    restore_on 2 -drill
+    prints 'This is a drill' restore_on 2 -drill
+    refuses 'with -drill, and this command is without options' restore_on 2
+    grep "chancery set-aside -dir '.*2' -yes" out
+    "${aside[@]}"
+
+    prints 'first run .chancery set-aside' restore_on 2
+    refuses 'this command is with -drill' restore_on 2 -drill
+    refuses 'this command is with -auditArchive' restore_on 2 -auditArchive archive
+    "${aside[@]}"
+
+    lacks doomed restore_on 2 -auditArchive archive
+    # As if it was interrupted before its last file.
+    rm 2/chancery.toml
+    refuses set-aside restore_on 2
+    prints already restore_on 2 -auditArchive archive
+    prints already restore_on 2 -auditArchive "$PWD/archive/"
+    cp -r 1/chancery.data/audit archive/later
+    refuses 'before the archive had the latest events of node 1' restore_on 2 -auditArchive archive
+    "${aside[@]}"
+
+    prints 'deleted entry doomed' restore_on 2 -auditArchive archive
+    start 2
+    lacks doomed at 2 entry show
+    eventually at 2 audit archive archive
+    prints already restore_on 2 -auditArchive archive
 }
 
 set_aside_and_new_key() {

@@ -9,10 +9,12 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
+use anyhow::bail;
 use chancery_admin_client::{Format, Host, output, text};
 use chancery_backup::Folder;
 use chancery_backup::store::Address;
 use chancery_commands::{BackupFile, BackupRestore, BackupVerify, ReceivedBackup};
+use chancery_explain::shell_word;
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::snapshot;
 use chancery_server_config::Config;
@@ -21,7 +23,9 @@ use self::report::Report;
 use super::cluster::load_config;
 use super::operator;
 use crate::app::lock_data_dir;
-use crate::backup::{self, Backup, BackupError, Depth, Input, Options, Renewed, ReplayReport};
+use crate::backup::{
+    self, Backup, BackupError, Depth, Input, Options, Renewed, Repeat, ReplayReport,
+};
 
 /// Verifies a backup that `backup save` or `copy` received, and only then gives the file its name.
 pub(super) fn keep(received: ReceivedBackup, host: &mut Host<'_>) -> anyhow::Result<()> {
@@ -105,19 +109,26 @@ pub(super) fn restore(verb: &BackupRestore, host: &mut Host<'_>) -> anyhow::Resu
         recovery_key::read(verb.recovery_key_file.as_ref())
     })?;
     warn(&backup, host)?;
+    let options = Options::of_flags(&verb.restore, host.now_unix_s);
     if let Some(lock) = &lock {
         let is_unused = IdentityRecord::load(&config.data_dir)
             .is_ok_and(|record| record.is_some_and(|record| record.boot == 0));
-        if let Some(report) = ReplayReport::load(&config.data_dir)
-            .filter(|_| is_unused && backup.is_restored_in(&config.data_dir))
-        {
-            host.err("This server is restored from that backup already, with the flags of the first run. Start it.\n")?;
-            return print_report(&report, format, host);
+        let report = ReplayReport::load(&config.data_dir).filter(|_| is_unused);
+        match (backup.repeat_in(&config.data_dir, &options), report) {
+            (Repeat::Same, Some(report)) => {
+                host.err("This server is restored from that backup already. Start it.\n")?;
+                return print_report(&report, format, host);
+            }
+            (Repeat::Different(how), _) => bail!(
+                "{how}.\nNothing was changed. To start anew, repeat this command after setting the old state aside:\n  \
+                 chancery cluster rejoin -config {}{} -yes",
+                shell_word(&verb.config.display().to_string()),
+                if verb.expand_env { " -expandEnv" } else { "" }
+            ),
+            _ => backup::check_empty(&config.data_dir, lock)?,
         }
-        backup::check_empty(&config.data_dir, lock)?;
     }
-    let restore =
-        backup.check_for_server(&config, &Options::of_flags(&verb.restore, host.now_unix_s))?;
+    let restore = backup.check_for_server(&config, &options)?;
     let folder = Folder::of(&config.data_dir);
     let next = backup::NextKey {
         config: &config,

@@ -24,7 +24,7 @@ use super::{checks, existing, hsm_check, membership, start};
 use crate::app;
 use crate::backup::key_files::OpenKeys;
 use crate::backup::roots::Continuation;
-use crate::backup::{Backup, Input, NextKey, Options, Purpose, ReplayReport};
+use crate::backup::{Backup, Input, NextKey, Options, Purpose, Repeat, ReplayReport};
 use crate::local_verbs::backup::recovery_key;
 use crate::local_verbs::operator;
 use crate::local_verbs::server::errors;
@@ -62,23 +62,38 @@ pub(super) fn run(verb: &Init, file: &Path, host: &mut Host<'_>) -> anyhow::Resu
         .warnings
         .iter()
         .try_for_each(|warning| machine.say(&format!("Warning: {warning}")))?;
+    let purpose = if verb.drill {
+        Purpose::Drill
+    } else {
+        Purpose::Replace
+    };
+    let options = Options {
+        purpose,
+        ..Options::of_flags(&verb.checks, now)
+    };
+    let is_restored_in = |machine: &Machine<'_>, config: &Config| match backup
+        .repeat_in(&config.data_dir, &options)
+    {
+        Repeat::No => Ok(false),
+        Repeat::Same => Ok(true),
+        Repeat::Different(how) => Err(machine.conflict(&how)),
+    };
     let path = machine.config_file();
     if path.exists() {
-        let Some(config) = Config::load(&path)
-            .ok()
-            .filter(|config| backup.is_restored_in(&config.data_dir))
-        else {
-            return Err(machine.conflict(&format!(
-                "{} exists, and this server was not restored from this backup",
-                path.display()
-            )));
+        let config = match Config::load(&path) {
+            Ok(config) if is_restored_in(machine, &config)? => config,
+            _ => {
+                return Err(machine.conflict(&format!(
+                    "{} exists, and this server was not restored from this backup",
+                    path.display()
+                )));
+            }
         };
         existing::flags(machine, &verb.node, &read_table(&path)?, &config, false)?;
         if has_own_settings && backup.key_files().next().is_some() {
             existing::key_files(machine, &config)?;
         }
         machine.say("This server is restored from it already.")?;
-        note_ignored_archive(machine, verb)?;
         return finish(machine, verb, &config, &backup);
     }
 
@@ -108,7 +123,7 @@ pub(super) fn run(verb: &Init, file: &Path, host: &mut Host<'_>) -> anyhow::Resu
             },
         )?
     };
-    let is_restored = backup.is_restored_in(&draft.config.data_dir);
+    let is_restored = is_restored_in(machine, &draft.config)?;
     if let Some(member) = membership(&draft.config)?.filter(|_| !is_restored) {
         return Err(machine.conflict(&format!(
             "this server is node {} of cluster {}",
@@ -132,15 +147,6 @@ pub(super) fn run(verb: &Init, file: &Path, host: &mut Host<'_>) -> anyhow::Resu
             .iter()
             .flat_map(|report| report.split(&authority.key_label).skip(1));
         Ok(after.any(|rest| !rest.starts_with(|next: char| next.is_ascii_digit())))
-    };
-    let purpose = if verb.drill {
-        Purpose::Drill
-    } else {
-        Purpose::Replace
-    };
-    let options = Options {
-        purpose,
-        ..Options::of_flags(&verb.checks, now)
     };
     let restore = backup.check(config, &options, &[&keys], &in_token)?;
     match &restore.checked.continuation {
@@ -169,7 +175,7 @@ pub(super) fn run(verb: &Init, file: &Path, host: &mut Host<'_>) -> anyhow::Resu
     }
     write_files(machine, &files, &draft)?;
     if is_restored {
-        note_ignored_archive(machine, verb)?;
+        machine.say("This server is restored from it already.")?;
     } else if machine.is_dry_run() {
         machine.say(restore.rehearse(config)?.to_string().trim_end())?;
     } else {
@@ -191,13 +197,6 @@ pub(super) fn run(verb: &Init, file: &Path, host: &mut Host<'_>) -> anyhow::Resu
     }
     draft.write(machine)?;
     finish(machine, verb, config, &backup)
-}
-
-fn note_ignored_archive(machine: &mut Machine<'_>, verb: &Init) -> anyhow::Result<()> {
-    if verb.checks.audit_archive.is_some() {
-        machine.say("Warning: only the first run applies an archive. To restore again with this one, first run `chancery set-aside -yes`.")?;
-    }
-    Ok(())
 }
 
 /// No file is overwritten, and keys of another passphrase would keep the server from starting.

@@ -341,6 +341,12 @@ fn backup_restore_needs_same_trust_domain_and_empty_directory() {
         "{}",
         again.err
     );
+    let other = restore("example.org", &["-skipReplay"]);
+    assert!(
+        !other.success && other.err.contains("cluster rejoin"),
+        "{}",
+        other.err
+    );
 }
 
 #[test]
