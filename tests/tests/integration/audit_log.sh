@@ -15,6 +15,7 @@ replace() { # the server that invites, the new one, the lost one
     eventually has_voters "$1"
 }
 has_copy() { chancery audit trace "$2" -dir "$1"/chancery.data/audit/peer-copies; }
+is_archived() { at "$1" audit archive archive && prints '^OK' chancery audit verify archive; }
 reports() { at "$1" cluster status | grep "$2"; }
 
 lost_servers() {
@@ -33,6 +34,9 @@ lost_servers() {
     prints "node 3 was removed; its events come from another server's copy" at 4 audit search -spiffeID "$S/payroll"
     [ "$(grep -c minted_x509_svid out)" = 1 ]
     eventually prints '^3 +issuance +1 +2 ' chancery audit verify 1 2 4
+    eventually at 4 audit archive archive
+    prints 'minted_x509_svid on node 3' chancery audit trace svid/svid.pem -dir archive/*/node-3
+    eventually is_archived 4
 
     # The copy outlives the server that made it.
     eventually has_copy 2 svid/svid.pem

@@ -18,6 +18,7 @@ use clap::Args;
 use serde_json::json;
 use tonic::Code;
 
+use super::copies::Copies;
 use super::source::checkpoints;
 use crate::channel::Channel;
 use crate::error::CliError;
@@ -47,7 +48,15 @@ pub struct Flags {
 /// The open copies.
 type Archives = BTreeMap<(Writer, LogName), Archive>;
 
-/// One pass over all members.
+/// Where a log is read.
+struct Source {
+    writer: Writer,
+    log: LogName,
+    /// The member that has it: the writer itself, or one with a copy.
+    holder: u64,
+}
+
+/// One pass over all logs.
 #[derive(Default)]
 struct Pass {
     events: u64,
@@ -59,11 +68,13 @@ impl Flags {
         let mut client =
             AuditClient::new(session.channel().await?).max_decoding_message_size(ANSWER_BYTES_MAX);
         let _lock = self.lock()?;
-        let mut archives = Archives::new();
+        let (mut archives, mut copies) = (Archives::new(), Copies::default());
         let Pass {
             events,
             mut problems,
-        } = self.pass(session, &mut client, &mut archives).await?;
+        } = self
+            .pass(session, &mut client, &mut archives, &mut copies)
+            .await?;
         input::warn(&problems, session.host())?;
         session.print_struct(&json!({"events": events, "problems": problems}), || {
             format!(
@@ -80,7 +91,10 @@ impl Flags {
         }
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let now = match self.pass(session, &mut client, &mut archives).await {
+            let now = match self
+                .pass(session, &mut client, &mut archives, &mut copies)
+                .await
+            {
                 Ok(pass) => pass.problems,
                 Err(error) => vec![format!("{}; trying again", error.with_causes())],
             };
@@ -121,58 +135,63 @@ impl Flags {
         session: &mut Session<'_, '_>,
         client: &mut AuditClient<Channel>,
         archives: &mut Archives,
+        copies: &mut Copies,
     ) -> Result<Pass, CliError> {
         let cluster = checkpoints(session, client).await?;
-        archives.retain(|(writer, _), _| cluster.node_ids.contains(&writer.node));
+        if !cluster.former_nodes.is_empty() {
+            copies.refresh(session, client).await?;
+        }
+        let sources = sources(&cluster, copies)?;
+        archives.retain(|(writer, _), _| sources.iter().any(|source| source.writer == *writer));
         let (mut pass, mut bytes) = (Pass::default(), 0);
         let mut silent = BTreeSet::new();
-        // The checkpoints first, so that none is ahead of the copy of its log.
-        for log in LogName::ALL.into_iter().rev() {
-            for node in &cluster.node_ids {
-                if silent.contains(node) {
-                    continue;
+        for source in &sources {
+            let (writer, log, holder) = (&source.writer, source.log, source.holder);
+            if silent.contains(&holder) {
+                continue;
+            }
+            let node = writer.node;
+            let archive = match archives.entry((writer.clone(), log)) {
+                Entry::Occupied(open) => Ok(open.into_mut()),
+                Entry::Vacant(new) => {
+                    Archive::open(&self.dir, writer, log).map(|archive| new.insert(archive))
                 }
-                let writer = Writer::parse(&format!("chancery/{}/node-{node}", cluster.cluster_id))
-                    .ok_or_else(|| CliError::Answer("its cluster ID is invalid".to_owned()))?;
-                let archive = match archives.entry((writer.clone(), log)) {
-                    Entry::Occupied(open) => Ok(open.into_mut()),
-                    Entry::Vacant(new) => {
-                        Archive::open(&self.dir, &writer, log).map(|archive| new.insert(archive))
-                    }
-                };
-                let mut copied = Copied::default();
-                let fetch = async |wanted| {
-                    let answer = session
-                        .call(client.read_piece(request(message(*node, log, wanted))))
-                        .await
-                        .map_err(io::Error::other)?;
-                    bytes += answer.data.len();
-                    session.host().bar().show("KiB copied", bytes >> 10, 0);
-                    piece(answer)
-                };
-                let result = async { archive?.update(&mut copied, fetch).await }.await;
-                let placed = |text: &str| format!("node {node}, {log} log: {}", printable(text));
-                pass.events += copied.events;
-                pass.problems
-                    .extend(copied.gaps.iter().map(|gap| placed(gap)));
-                match result.map_err(io::Error::downcast::<CliError>) {
-                    Ok(()) => {}
-                    Err(Ok(CliError::Refused(status)))
-                        if !matches!(
-                            status.code(),
-                            Code::PermissionDenied | Code::Unauthenticated
-                        ) =>
-                    {
-                        silent.insert(*node);
-                        let why = printable(status.message());
-                        pass.problems
-                            .push(format!("node {node} did not answer: {why}"));
-                    }
-                    Err(Ok(error)) => return Err(error),
-                    Err(Err(error)) => pass
-                        .problems
-                        .push(placed(&format!("cannot extend the archive: {error}"))),
+            };
+            let mut copied = Copied::default();
+            let fetch = async |wanted| {
+                let answer = session
+                    .call(client.read_piece(request(message(source, wanted))))
+                    .await
+                    .map_err(io::Error::other)?;
+                bytes += answer.data.len();
+                session.host().bar().show("KiB copied", bytes >> 10, 0);
+                piece(answer)
+            };
+            let result = async { archive?.update(&mut copied, fetch).await }.await;
+            let placed = |text: &str| format!("node {node}, {log} log: {}", printable(text));
+            pass.events += copied.events;
+            pass.problems
+                .extend(copied.gaps.iter().map(|gap| placed(gap)));
+            match result.map_err(io::Error::downcast::<CliError>) {
+                Ok(()) => {}
+                Err(Ok(CliError::Refused(status)))
+                    if !matches!(
+                        status.code(),
+                        Code::PermissionDenied | Code::Unauthenticated
+                    ) =>
+                {
+                    let why = printable(status.message());
+                    pass.problems.push(if holder == node {
+                        silent.insert(node);
+                        format!("node {node} did not answer: {why}")
+                    } else {
+                        placed(&format!("cannot read its copy on node {holder}: {why}"))
+                    });
                 }
+                Err(Ok(error)) => return Err(error),
+                Err(Err(error)) => pass
+                    .problems
+                    .push(placed(&format!("cannot extend the archive: {error}"))),
             }
         }
         session.host().bar().erase();
@@ -180,16 +199,58 @@ impl Flags {
     }
 }
 
-fn message(node_id: u64, log: LogName, wanted: Wanted) -> api::ReadPieceRequest {
+/// The members' own logs, and the copies of former members' logs.
+///
+/// The copy of a member that does not answer is not read. It may lack events that the member still has, and an archive
+/// cannot insert those later.
+fn sources(
+    cluster: &api::GetCheckpointsResponse,
+    copies: &Copies,
+) -> Result<Vec<Source>, CliError> {
+    let parse = |writer: &str| {
+        Writer::parse(writer)
+            .ok_or_else(|| CliError::Answer("its cluster ID is invalid".to_owned()))
+    };
+    let mut sources = Vec::new();
+    // The checkpoints first, so that none is ahead of the copy of its log.
+    for log in LogName::ALL.into_iter().rev() {
+        for holder in cluster.node_ids.iter().copied() {
+            let writer = parse(&format!("chancery/{}/node-{holder}", cluster.cluster_id))?;
+            sources.push(Source {
+                writer,
+                log,
+                holder,
+            });
+        }
+        for copy in cluster
+            .former_nodes
+            .keys()
+            .filter_map(|node| copies.of(*node, log))
+        {
+            let (writer, holder) = (parse(&copy.writer)?, copy.holder_id);
+            sources.push(Source {
+                writer,
+                log,
+                holder,
+            });
+        }
+    }
+    Ok(sources)
+}
+
+fn message(source: &Source, wanted: Wanted) -> api::ReadPieceRequest {
     api::ReadPieceRequest {
-        node_id,
-        log: log.to_string(),
+        node_id: source.holder,
+        log: source.log.to_string(),
         from: wanted.from.map(|from| api::Position {
             segment: from.segment.to_string(),
             index: from.index,
         }),
         is_extract: wanted.is_extract,
-        copy_of: String::new(),
+        copy_of: match source.holder == source.writer.node {
+            true => String::new(),
+            false => source.writer.to_string(),
+        },
     }
 }
 

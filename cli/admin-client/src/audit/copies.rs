@@ -1,4 +1,4 @@
-//! The copies that servers keep of each other's logs. A search reads them for a node that is gone or does not answer.
+//! The copies that servers keep of each other's logs. They stand in for a node that is gone or does not answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
