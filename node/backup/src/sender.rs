@@ -36,17 +36,45 @@ pub(crate) struct Sent {
     locked: BTreeSet<u64>,
     /// When the last backup was written, in Unix seconds.
     pub(crate) backup_at: Option<i64>,
+    /// The file is behind, because it could not be written.
+    #[serde(skip)]
+    is_unsaved: bool,
 }
 
 impl Sent {
     /// A record that cannot be read counts as none, so everything is sent again under new names.
     pub(crate) fn load(folder: &Folder, address: &Address, key: &WriterKey) -> Self {
-        let to = format!("{address} {} {}", key.cluster_id, key.id());
-        folder.sent().filter(|sent| sent.to == to).unwrap_or(Self {
-            to,
-            ..Self::default()
-        })
+        let mut sent = Self::default();
+        sent.continue_to(folder, destination(address, key));
+        sent
     }
+
+    /// Reads the file only for another destination. Otherwise a server with a full disk would send the same again and again.
+    fn continue_to(&mut self, folder: &Folder, to: String) {
+        if self.to != to {
+            *self = folder.sent().filter(|sent| sent.to == to).unwrap_or(Self {
+                to,
+                ..Self::default()
+            });
+        } else if self.is_unsaved {
+            self.save(folder);
+        }
+    }
+
+    /// Sending continues after a failure, because the store matters most when the disk fails.
+    fn save(&mut self, folder: &Folder) {
+        let error = folder.set_sent(self).err();
+        if let Some(error) = error.as_ref().filter(|_| !self.is_unsaved) {
+            tracing::warn!(
+                "{error:#}; sending to the object store continues, but a restart would send some objects again"
+            );
+        }
+        self.is_unsaved = error.is_some();
+    }
+}
+
+fn destination(address: &Address, key: &WriterKey) -> String {
+    format!("{address} {} {}", key.cluster_id, key.id())
 }
 
 /// The background task.
@@ -81,8 +109,9 @@ impl Sender {
     async fn run(self) {
         let (mut store, mut failing) = (None, None::<Stopwatch>);
         let node = format!("node {}", self.state.consensus().me());
+        let mut sent = Sent::default();
         loop {
-            match self.round(&mut store).await {
+            match self.round(&mut store, &mut sent).await {
                 Ok(()) => {
                     failing = None;
                     BACKUP_NOT_SENT.clear(&node);
@@ -105,7 +134,7 @@ impl Sender {
         }
     }
 
-    async fn round(&self, store: &mut Option<Store>) -> anyhow::Result<()> {
+    async fn round(&self, store: &mut Option<Store>, sent: &mut Sent) -> anyhow::Result<()> {
         let cluster_id = self.state.local().cluster().id.clone();
         let key = self
             .folder
@@ -115,10 +144,8 @@ impl Sender {
             Some(store) => store,
             None => store.insert(Store::for_writing(&self.address)?),
         };
-        let (me, mut sent) = (
-            self.state.consensus().me(),
-            Sent::load(&self.folder, &self.address, &key),
-        );
+        let me = self.state.consensus().me();
+        sent.continue_to(&self.folder, destination(&self.address, &key));
         let name = |kind, node_id, detail: &str| {
             Name::new(
                 &key,
@@ -137,7 +164,7 @@ impl Sender {
                 .put(&name, &self.seal(&key, Files::new())?[..])
                 .await?;
             sent.locked.insert(node_id);
-            self.folder.set_sent(&sent)?;
+            sent.save(&self.folder);
         }
         for _ in 0..PIECES_IN_ROUND {
             let from = sent.log_end.as_ref().and_then(|(segment, index)| {
@@ -156,7 +183,7 @@ impl Sender {
                 .put(&name(Kind::Log, me, &end.segment.to_string()), &object[..])
                 .await?;
             sent.log_end = Some((end.segment.to_string(), end.index));
-            self.folder.set_sent(&sent)?;
+            sent.save(&self.folder);
         }
         for waiting in self.folder.outbox()? {
             if (&waiting.cluster_id, &waiting.key_id) == (&cluster_id, &key.id()) {
@@ -169,7 +196,7 @@ impl Sender {
                 );
                 store.put(&name, File::open(&waiting.path)?).await?;
                 sent.backup_at = Some(waiting.written_at);
-                self.folder.set_sent(&sent)?;
+                sent.save(&self.folder);
             }
             waiting.remove()?;
         }
@@ -181,5 +208,34 @@ impl Sender {
         let mut object = Vec::new();
         archive::write(&mut object, key, &files, io::empty(), 0)?;
         Ok(object)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn continue_to_while_the_file_cannot_be_written_keeps_the_position() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let folder = Folder::of(data_dir.path());
+        let obstacle = data_dir.path().join(crate::folder::FOLDER).join("sent");
+        std::fs::create_dir_all(&obstacle).unwrap();
+        let end = Some(("20260131T120000.000Z".to_owned(), 7));
+
+        let mut sent = Sent::default();
+        sent.continue_to(&folder, "store".to_owned());
+        sent.log_end.clone_from(&end);
+        sent.save(&folder);
+        sent.continue_to(&folder, "store".to_owned());
+        assert_eq!(sent.log_end, end);
+        assert!(folder.sent().is_none());
+
+        std::fs::remove_dir(&obstacle).unwrap();
+        sent.continue_to(&folder, "store".to_owned());
+        assert_eq!(folder.sent().unwrap().log_end, end);
+
+        sent.continue_to(&folder, "another store".to_owned());
+        assert_eq!(sent.log_end, None);
     }
 }

@@ -17,6 +17,7 @@ shell() { echo "$1" | timeout 30 "$WEED" shell -master "127.0.0.1:$MASTER"; }
 is_after() { [ "$(date +%s)" -gt "$1" ]; }
 objects() { shell 'fs.tree /buckets/backups'; }
 cluster_id() { at 1 cluster status -output json | grep -oP '"cluster_id": ?"\K[^"]+' | sed -n 1p; }
+block_record() { rm -f "$1/chancery.data/full-backup/sent" && mkdir "$1/chancery.data/full-backup/sent"; }
 run_store() {
     mkdir -p store
     cat >identities <<'JSON'
@@ -94,7 +95,13 @@ survivor_and_mistake() {
     at 1 entry create -entryID doomed -parentID "$S/web" -spiffeID "$S/doomed" -selector unix:uid:1
     eventually prints "Holds.* 1 entry.* 3 members" verify
     mkdir old
+    # As on a full disk, server 1 cannot record what it has sent.
+    eventually block_record 1
     chancery backup full -config 1/chancery.toml -directory old
+    eventually fails compgen -G '1/chancery.data/full-backup/outbox_*'
+    eventually grep -q 'sending to the object store continues' 1.log
+    rmdir 1/chancery.data/full-backup/sent
+    eventually test -f 1/chancery.data/full-backup/sent
     stop 3
     local from=$(($(date +%s) + 2))
     eventually is_after "$from"
