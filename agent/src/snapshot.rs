@@ -38,7 +38,7 @@ impl Identity {
 pub(crate) struct Snapshot {
     /// Log index of the entries and bundles; 0 if they were polled.
     pub(crate) feed_index: u64,
-    /// By entry id, which is also the order in responses.
+    /// By entry id.
     pub(crate) identities: BTreeMap<String, Identity>,
     /// The bundle of the agent's trust domain.
     pub(crate) bundle: Arc<Bundle>,

@@ -143,6 +143,8 @@ pub(crate) struct AttestContext<'a> {
 /// Whether an agent can use the SVID with which it starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
+    /// It has just attested.
+    New,
     Valid,
     Expired,
     /// The cluster has refused it in an earlier run.
@@ -150,16 +152,18 @@ pub(crate) enum Standing {
 }
 
 /// Loads the agent of an earlier run, or attests and saves the result. Tries for a minute, unless
-/// the cluster refuses permanently or asks the agent to wait.
+/// the cluster refuses permanently or asks the agent to wait. An expired agent that `can_serve` its
+/// workloads does not wait for the cluster.
 ///
 /// # Errors
 /// The agent cannot start.
 pub(crate) async fn load_or_attest(
     context: AttestContext<'_>,
+    can_serve: impl Fn(&State) -> bool,
 ) -> Result<(State, Standing), AttestError> {
     let machine = machine_id();
     let is_clone = is_of_other_machine(&context.config.data_dir, machine.as_deref());
-    let loaded = load_or_attest_as(context, is_clone).await?;
+    let loaded = load_or_attest_as(context, is_clone, can_serve).await?;
     if let Some(Err(error)) = machine.map(|id| context.store.save_machine(&id)) {
         tracing::warn!(%error, "cannot record the machine ID; the next start tries again");
     }
@@ -170,6 +174,7 @@ pub(crate) async fn load_or_attest(
 async fn load_or_attest_as(
     context: AttestContext<'_>,
     is_clone: bool,
+    can_serve: impl Fn(&State) -> bool,
 ) -> Result<(State, Standing), AttestError> {
     let AttestContext {
         config,
@@ -177,7 +182,7 @@ async fn load_or_attest_as(
         store,
         ..
     } = context;
-    let valid = |state| (state, Standing::Valid);
+    let new = |state| (state, Standing::New);
     let (kept, standing) = match store.load()? {
         Kept::Nothing => (store.load_refused()?, Standing::SetAside),
         Kept::Agent(state) if state.svid.has_expired(environment::now()) => {
@@ -188,7 +193,7 @@ async fn load_or_attest_as(
     let (stored, state) = match kept {
         Kept::Agent(state) => (state.roots.clone(), Some(state)),
         Kept::Roots(roots) => (roots, None),
-        Kept::Nothing => return attest_first(context, None).await.map(valid),
+        Kept::Nothing => return attest_first(context, None).await.map(new),
     };
     let new_roots = source::configured_bundle_if_new(config, used, &stored);
     let is_new_bundle = new_roots.is_some();
@@ -208,10 +213,10 @@ async fn load_or_attest_as(
         );
         return attest_first(AttestContext { token, ..context }, Some(roots))
             .await
-            .map(valid);
+            .map(new);
     }
     let Some(state) = state else {
-        return attest_first(context, Some(roots)).await.map(valid);
+        return attest_first(context, Some(roots)).await.map(new);
     };
     let context = AttestContext {
         last: Some(&state.svid),
@@ -219,15 +224,17 @@ async fn load_or_attest_as(
         ..context
     };
     let is_valid = standing == Standing::Valid;
-    if state.reattestable && !is_valid || !has_key(context.plugins, &state).await? {
-        return attest_first(context, Some(roots)).await.map(valid);
+    let may_continue =
+        is_valid || standing == Standing::Expired && !is_new_bundle && can_serve(&state);
+    if state.reattestable && !may_continue || !has_key(context.plugins, &state).await? {
+        return attest_first(context, Some(roots)).await.map(new);
     }
     if is_valid {
         tracing::info!(spiffe_id = %state.svid.id, "SVID loaded");
     }
     let file = config.join_token_file.as_deref();
     let token = context.token.filter(|token| used.is_new_token(token, file));
-    let prefers_attestor = match is_valid {
+    let prefers_attestor = match may_continue {
         // With a new bundle this may be another cluster, which would reject the SVID.
         true => is_new_bundle && state.reattestable,
         // The disk may be an image of another host. This host can then attest as itself.
@@ -237,7 +244,7 @@ async fn load_or_attest_as(
         tracing::info!("attesting again with the configured credential");
         let context = AttestContext { token, ..context };
         match attest_within(context, START_TIMEOUT, Refusal::GiveUp, Some(roots.clone())).await {
-            Ok(attested) => return Ok(valid(attested)),
+            Ok(attested) => return Ok(new(attested)),
             Err(error) => {
                 tracing::warn!(%error, "attestation failed; continuing with the stored SVID")
             }

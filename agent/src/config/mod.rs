@@ -162,6 +162,8 @@ pub(crate) struct Cache {
     pub(crate) x509_svids: usize,
     pub(crate) jwt_svids: usize,
     pub(crate) wit_svids: usize,
+    /// Where X.509-SVIDs are kept for a restart; `None` if the agent chooses.
+    pub(crate) directory: Option<PathBuf>,
 }
 
 /// Values from the command line that replace those of the file.

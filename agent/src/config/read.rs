@@ -118,6 +118,8 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
             "JWT-SVIDs in the cache."),
         wit_svids: file.or("cache.wit_svids", integer(0, 1_000_000), "1000",
             "WIT-SVIDs in the cache. Those in use always stay."),
+        directory: file.optional("cache.directory", absolute_path(), "below `/run` or `/dev/shm`",
+            "Folder on a tmpfs in which the agent keeps its SVIDs [for a restart](reference/agent.md#restarts). Workloads must not mount it."),
     };
     let limits = limits(file);
     Some(Config {
@@ -211,8 +213,8 @@ fn limits(file: &mut ConfigFile) -> Limits {
             "Concurrent connections of workloads."),
         connections_per_uid: file.or("limits.connections_per_uid", integer(1, 1_000_000), "7500",
             "Concurrent connections of one user."),
-        streams_per_connection: file.or("limits.streams_per_connection", integer(1, 100_000), "100",
-            "Concurrent calls on one connection."),
+        streams_per_connection: file.or("limits.streams_per_connection", integer(1, 100_000), "10000",
+            "Open calls on one connection, streams included. Further calls fail."),
         rates: Rates {
             fetch_x509_svid: file.or("limits.calls_per_second.fetch_x509_svid", rate(), "0",
                 "Calls of this method per second by workloads with the same selectors; 0: no limit."),

@@ -225,7 +225,8 @@ fn sample_comments_show_the_defaults() {
     let short = parse(include_str!("../../../deploy/agent.example.toml")).expect("is good");
     let whole = parse(&whole_sample()).expect("is good with everything in it");
     assert_eq!(whole.limits, short.limits);
-    assert_eq!(whole.cache, short.cache);
+    let sizes = |cache: &Cache| (cache.x509_svids, cache.jwt_svids, cache.wit_svids);
+    assert_eq!(sizes(&whole.cache), sizes(&short.cache));
     assert_eq!(whole.unix, short.unix);
     assert_eq!(whole.sds, short.sds);
     assert_eq!(whole.keys, short.keys);

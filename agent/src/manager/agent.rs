@@ -38,19 +38,17 @@ use self::schedule::Doubts;
 use self::state_file::StateFile;
 use super::AgentError;
 use super::arrival::Arrival;
+use super::restart::{Owner, RestartCache, Saved};
 use super::status::LastSync;
 use crate::acceptance::ServerClock;
 use crate::attest::{self, AttestError, Standing, UnknownServers};
 use crate::config::Config;
-use crate::folders;
-use crate::lock::{self, Lock};
 use crate::locks::Locks;
 use crate::plugins::{AgentPlugins, OwnCredential};
 use crate::refusals::denial_reason;
 use crate::revocations::Revocations;
 use crate::snapshot::Snapshots;
 use crate::telemetry::{self, ServerCall};
-use crate::workload::check_unused;
 
 /// Longest wait for the disk.
 const SAVE_WAIT: Duration = Duration::from_secs(30);
@@ -135,35 +133,24 @@ pub(super) struct Agent {
     /// DER of the cluster's CAs, if it has an upstream CA and its servers have sent them.
     pub(super) cluster_cas: Mutex<Vec<Vec<u8>>>,
     pub(super) revocations: Revocations,
+    pub(super) restart_cache: RestartCache,
     /// A restore has lost the record of its SVID.
     must_renew: AtomicBool,
-    _lock: Lock,
 }
 
 impl Agent {
-    /// Continues with the stored state, or attests.
+    /// Continues with the stored state, or attests. Also returns what its previous process has served, if
+    /// that was the same agent.
     pub(super) async fn start(
         config: Config,
         token: Option<Zeroizing<String>>,
         plugins: AgentPlugins,
         snapshots: Snapshots,
-    ) -> Result<Self, AgentError> {
+    ) -> Result<(Self, Option<Saved>), AgentError> {
         let dir = &config.data_dir;
         let version = env!("CARGO_PKG_VERSION");
         tracing::info!(data_dir = %dir.display(), version, "Starting agent");
-        let unusable = |why| {
-            let path = dir.clone();
-            AgentError::Folder { path, why }
-        };
-        folders::make_private(dir).map_err(unusable)?;
-        // Before the lock, because this may reset the modes of the files.
         let store = Store::open(dir, config.keys)?;
-        let lock = lock::lock(dir).await.map_err(unusable)?;
-        // Before a join token is used.
-        check_unused(&config.socket_path).map_err(|why| AgentError::Folder {
-            path: config.socket_path.clone(),
-            why,
-        })?;
         let no_roots = Trust {
             trust_domain: config.trust_domain.clone(),
             roots: Vec::new(),
@@ -172,7 +159,16 @@ impl Agent {
         servers.set_cluster(store.cluster());
         let used = Arc::new(Used::load(dir));
         let started_at = environment::now();
-        let state = attest::load_or_attest(attest::AttestContext {
+        let restart_cache = RestartCache::open(&config);
+        let saved = restart_cache.load(&config);
+        let can_serve = |state: &State| {
+            let is_trusted = |root: &Vec<u8>| state.roots.contains(root);
+            saved.as_ref().is_some_and(|saved| {
+                saved.owner == Owner::new(&state.svid, &servers, &config)
+                    && saved.registry.bundle.roots().iter().any(is_trusted)
+            })
+        };
+        let context = attest::AttestContext {
             servers: &servers,
             config: &config,
             token: token.as_ref().map(|token| token.as_str()),
@@ -181,8 +177,10 @@ impl Agent {
             store: &store,
             used: &used,
             plugins: &plugins,
-        });
-        let (state, standing) = state.await?;
+        };
+        let (state, standing) = attest::load_or_attest(context, can_serve).await?;
+        let resumes = matches!(standing, Standing::Valid | Standing::Expired) && can_serve(&state);
+        let mut saved = saved.filter(|_| resumes);
         servers.set_members(state.members.clone());
         let is_new = (started_at..=environment::now()).contains(&state.svid.issued_at);
         let agent = Self {
@@ -207,11 +205,11 @@ impl Agent {
             is_locked: AtomicBool::new(false),
             server_clock: Arc::new(ServerClock::new(environment::now())),
             last_sync: LastSync::default(),
-            cluster_cas: Mutex::default(),
+            cluster_cas: Mutex::new(saved.iter().flat_map(|s| s.cluster_cas.clone()).collect()),
+            restart_cache,
             locks: Locks::open(&config.data_dir),
             revocations: Revocations::open(&config.data_dir),
             must_renew: AtomicBool::new(false),
-            _lock: lock,
             token,
             config,
         };
@@ -219,11 +217,18 @@ impl Agent {
         if standing == Standing::SetAside {
             agent.file.set_aside();
         }
-        if standing != Standing::Valid {
+        if standing == Standing::Expired && saved.is_some() && agent.is_return_refused().await {
+            saved = None;
+        }
+        if saved.is_none() {
+            agent.restart_cache.clear();
+        }
+        // With SVIDs to serve, it returns while it runs, as it would have without the restart.
+        if matches!(standing, Standing::Expired | Standing::SetAside) && saved.is_none() {
             Box::pin(agent.return_at_start()).await?;
         }
         agent.servers.prefer_near(agent.config.region.clone());
-        Ok(agent)
+        Ok((agent, saved))
     }
 
     pub(super) fn config(&self) -> &Config {

@@ -26,6 +26,41 @@ pub(super) struct Arrival {
     lifetime: Duration,
 }
 
+/// An [`Arrival`] for the agent's next process, which runs before the host boots again.
+#[derive(Clone, Copy, prost::Message)]
+pub(super) struct SavedArrival {
+    #[prost(uint64, tag = "1")]
+    boottime_seconds: u64,
+    #[prost(int64, tag = "2")]
+    host_time: i64,
+    #[prost(int64, tag = "3")]
+    server_time: i64,
+    #[prost(uint64, tag = "4")]
+    lifetime_seconds: u64,
+}
+
+impl From<Arrival> for SavedArrival {
+    fn from(arrival: Arrival) -> Self {
+        Self {
+            boottime_seconds: arrival.boottime.as_secs(),
+            host_time: arrival.host_time,
+            server_time: arrival.server_time,
+            lifetime_seconds: arrival.lifetime.as_secs(),
+        }
+    }
+}
+
+impl From<SavedArrival> for Arrival {
+    fn from(saved: SavedArrival) -> Self {
+        Self {
+            boottime: Duration::from_secs(saved.boottime_seconds),
+            host_time: saved.host_time,
+            server_time: saved.server_time,
+            lifetime: Duration::from_secs(saved.lifetime_seconds),
+        }
+    }
+}
+
 impl Arrival {
     /// `svid` has just been signed.
     pub(super) fn of(svid: &Svid) -> Self {

@@ -1,10 +1,11 @@
 //! Keeps the registry current: by a stream from a Chancery node, or by polling a SPIRE server.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{SubscribeRequest, Update};
+use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_base::backoff::Backoff;
 use chancery_base::release::Release;
 use chancery_base::{environment, lock};
@@ -23,6 +24,7 @@ use super::issuers::Progress;
 use super::registry::{Registry, RegistryBuilder};
 use super::{AgentError, MESSAGE_BYTES_MAX, events, poll};
 use crate::conditions;
+use crate::refusals::denial_reason;
 use crate::telemetry::ServerCall;
 
 /// Range of the pause after a failure. Short, so that changes arrive soon after an outage.
@@ -49,6 +51,8 @@ pub(super) struct RegistryFollower {
     received: ReceivedBundles,
     /// A server that is too old is reported once.
     has_warned_of_release: bool,
+    /// The registry of the agent's previous process, until it is used or the cluster refuses the agent.
+    saved: Arc<Mutex<Option<Registry>>>,
 }
 
 /// An open stream and its first message.
@@ -73,16 +77,36 @@ impl RegistryFollower {
             resume: SubscribeRequest::default(),
             received: ReceivedBundles::default(),
             has_warned_of_release: false,
+            saved: Arc::default(),
         }
     }
 
-    /// Runs until the agent must end, and returns the reason.
-    pub(super) async fn run(mut self) -> AgentError {
+    /// Runs until the agent must end, and returns the reason. Publishes the `saved` registry if no server has
+    /// sent one by `deadline`.
+    pub(super) async fn run(self, saved: Option<Registry>, deadline: Instant) -> AgentError {
+        *lock(&self.saved) = saved;
+        let (saved, registry) = (Arc::clone(&self.saved), self.registry.clone());
+        let mut following = std::pin::pin!(self.follow());
+        tokio::select! {
+            error = &mut following => return error,
+            () = tokio::time::sleep_until(deadline) => publish_saved(&saved, &registry),
+        }
+        following.await
+    }
+
+    async fn follow(mut self) -> AgentError {
+        if let Err(status) = self.agent.post_status().await {
+            tracing::debug!(%status, "cannot report the status of this agent to the cluster");
+            self.check_refusal(&status);
+        }
         let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
         loop {
             let began = Instant::now();
             let mut ended = self.watch().await;
             self.agent.last_sync.stop_watching();
+            if let Err(ClusterError::Call(_, status)) = &ended {
+                self.check_refusal(status);
+            }
             if let Err(ClusterError::Call(_, status)) = &ended
                 && status.code() == Code::Unimplemented
             {
@@ -97,9 +121,13 @@ impl RegistryFollower {
             } else if ended.is_err() && self.agent.is_locked() {
                 // An agent whose SVID has expired learns of the lock when it tries to return.
                 self.withdraw();
-            } else if ended.is_err() && self.registry.borrow().is_none() {
-                // Without a quorum nodes do not stream changes, but they return what they have.
-                ended = self.poll().await;
+            } else if ended.is_err() {
+                publish_saved(&self.saved, &self.registry);
+                // Without a quorum nodes do not stream changes, but they return what they have. That may be
+                // older than the saved registry.
+                if self.registry.borrow().is_none() {
+                    ended = self.poll().await;
+                }
             }
             match ended {
                 Ok(()) if began.elapsed() > STABLE_STREAM => backoff.reset(),
@@ -115,6 +143,14 @@ impl RegistryFollower {
                     tokio::time::sleep(backoff.next(environment::fraction())).await;
                 }
             }
+        }
+    }
+
+    /// Forgets what the previous process has served, if the host was locked, banned or evicted meanwhile.
+    fn check_refusal(&self, status: &Status) {
+        let is_refused = denial_reason(status).is_some_and(|why| why != Reason::AgentExpired);
+        if (is_refused || is_host_locked(status)) && lock(&self.saved).take().is_some() {
+            self.agent.restart_cache.clear();
         }
     }
 
@@ -284,6 +320,8 @@ impl RegistryFollower {
 
     /// Takes all identities from the workloads of a locked host. They keep the bundles.
     fn withdraw(&mut self) {
+        *lock(&self.saved) = None;
+        self.agent.restart_cache.clear();
         self.resume.holds.clear();
         let known = self.registry.borrow().clone();
         if let Some(known) = known.filter(|known| !known.entries.is_empty()) {
@@ -328,5 +366,15 @@ impl RegistryFollower {
             tokio::time::sleep(self.agent.config().sync_interval.mul_f64(spread)).await;
         }
         Ok(())
+    }
+}
+
+/// Publishes the saved registry, unless a server has sent one.
+fn publish_saved(saved: &Mutex<Option<Registry>>, registry: &watch::Sender<Option<Arc<Registry>>>) {
+    if let Some(saved) = lock(saved).take()
+        && registry.borrow().is_none()
+    {
+        tracing::warn!("no server has answered; serving the SVIDs from before the restart");
+        registry.send_replace(Some(Arc::new(saved)));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Promises: a snapshot stays valid until a newer one exists, whatever happens to the servers.
 //! Entries are those of the latest registry, even if an SVID is not renewed yet. Keys leave this
-//! process only through the snapshot and the state file.
+//! process only through the snapshot, the state file, and the file in memory of [`restart`].
 //!
 //! Three loops run side by side: [`agent`] renews the agent's own SVID, [`follow`] updates the
 //! registry, and [`renew`] requests the SVIDs that [`plan`] selects and publishes snapshots. Only
@@ -11,27 +11,31 @@
 mod agent;
 mod arrival;
 mod events;
+mod expiry;
 mod follow;
 mod issuers;
 mod plan;
 mod poll;
 mod registry;
 mod renew;
+mod restart;
+mod restart_file;
 mod signing;
 mod status;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_client::servers::Servers;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use self::agent::Agent;
 use self::follow::RegistryFollower;
 use self::issuers::Progress;
 use self::renew::SvidRenewer;
+use self::restart::{PROMPT_ANSWER, Saved};
 pub(crate) use self::status::AgentStatus;
 use crate::acceptance::Requester;
 use crate::attest::AttestError;
@@ -46,8 +50,6 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Why an agent ends.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AgentError {
-    #[error("{}: {why}", .path.display())]
-    Folder { path: PathBuf, why: std::io::Error },
     #[error(transparent)]
     State(#[from] chancery_client::state::StateError),
     #[error(transparent)]
@@ -87,10 +89,11 @@ pub(crate) struct Manager {
     agent: Arc<Agent>,
     published: watch::Sender<Option<Arc<Snapshot>>>,
     demand: Demand,
+    saved: Option<Saved>,
 }
 
 impl Manager {
-    /// Continues with the stored state, or attests.
+    /// Continues with the stored state, or attests. The caller must have locked `data_dir`.
     ///
     /// # Errors
     /// The host cannot become an agent.
@@ -100,11 +103,12 @@ impl Manager {
         plugins: AgentPlugins,
     ) -> Result<Self, AgentError> {
         let published = watch::Sender::new(None);
-        let agent = Agent::start(config, token, plugins, published.subscribe()).await?;
+        let (agent, saved) = Agent::start(config, token, plugins, published.subscribe()).await?;
         Ok(Self {
             agent: Arc::new(agent),
             published,
             demand: Demand::default(),
+            saved,
         })
     }
 
@@ -154,7 +158,7 @@ impl Manager {
         let registry = watch::Sender::new(None);
         let progress = watch::Sender::new(Progress::default());
         let cache_max = self.agent.config().cache.x509_svids;
-        let renewer = SvidRenewer::new(
+        let mut renewer = SvidRenewer::new(
             Arc::clone(&self.agent),
             self.requester(),
             registry.subscribe(),
@@ -164,15 +168,22 @@ impl Manager {
             cache_max,
         );
         let registries = registry.subscribe();
+        let expiries = expiry::withdraw_expired(registry.clone());
         let follower =
             RegistryFollower::new(Arc::clone(&self.agent), registry, progress.subscribe());
-        if let Err(status) = self.agent.post_status().await {
-            tracing::debug!(%status, "cannot report the status of this agent to the cluster");
-        }
-        tokio::select! {
+        let deadline = Instant::now() + PROMPT_ANSWER;
+        let saved = self.saved.map(|saved| {
+            renewer.resume(saved.svids, deadline);
+            saved.registry
+        });
+        let error = tokio::select! {
             error = self.agent.run(registries) => error,
-            error = follower.run() => error,
+            error = follower.run(saved, deadline) => error,
             error = renewer.run() => error,
-        }
+            never = expiries => match never {},
+        };
+        // The cluster has refused the agent, or the agent can no longer learn what is withdrawn.
+        self.agent.restart_cache.clear();
+        error
     }
 }

@@ -25,7 +25,8 @@ pub(super) struct CachedSvid {
     pub(super) entry: Arc<Entry>,
     /// Id of the root to which its chain leads.
     pub(super) authority: Option<String>,
-    pub(super) has_dns_names: bool,
+    /// It is from the agent's previous process.
+    pub(super) is_saved: bool,
     /// Unix second of its renewal.
     pub(super) renew_at: i64,
     /// Position of its renewal in the authority's renewal window, from 0 to 1.
@@ -35,18 +36,19 @@ pub(super) struct CachedSvid {
 }
 
 impl CachedSvid {
-    /// Whether it can be served for `entry`: same SPIFFE ID, not expired. If the entry selects other
-    /// processes now, they must not receive the DNS names of the earlier version.
+    /// Whether it can be served for `entry`: same SPIFFE ID, not expired. If the entry selects further
+    /// processes now, they must not receive the key and the DNS names of the earlier version.
     pub(super) fn serves(&self, entry: &Entry, now: i64) -> bool {
         let mut selectors = self.entry.selectors.iter();
         self.entry.spiffe_id == entry.spiffe_id
             && !self.svid.has_expired(now)
             && !self.arrival.has_expired()
-            && (!self.has_dns_names || selectors.all(|old| entry.selectors.contains(old)))
+            && selectors.all(|old| entry.selectors.contains(old))
     }
 
+    /// Whether the entry is unchanged, or a new SVID would differ only in its key and its dates.
     fn is_current_for(&self, entry: &Entry) -> bool {
-        (self.entry.revision, self.entry.created_at) == (entry.revision, entry.created_at)
+        entry.has_same_svids(&self.entry)
     }
 
     /// Unix second of its renewal, renewal windows and tainted authorities included.

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use chancery_base::backoff::Backoff;
 use chancery_base::environment::{self, Stopwatch};
+use chancery_base::lock;
 use chancery_client::credentials::WorkloadKeyType;
 use chancery_client::servers::is_of_department;
 use chancery_conditions::catalogue::agent::{SVID_REFUSED, SVID_UNUSABLE};
 use chancery_identity::bundle::X509Authority;
+use futures::future::OptionFuture;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::AgentError;
@@ -20,6 +22,7 @@ use super::agent::{Agent, ClusterError, call_failed, record_call};
 use super::issuers::{IssuerTracker, Progress};
 use super::plan::{CachedSvid, Plan, plan, remove_untrusted, trim};
 use super::registry::Registry;
+use super::restart::Owner;
 use super::signing::{Batch, Sender};
 use crate::acceptance::{Failure, Flaw, Requester, Results};
 use crate::entry::Entry;
@@ -71,6 +74,9 @@ pub(super) struct SvidRenewer {
     /// The last request for SVIDs failed. Workloads then receive the valid SVIDs without waiting
     /// for the others.
     is_failing: bool,
+    /// Until then, or until a request fails, workloads wait for new SVIDs instead of receiving those of
+    /// the previous process.
+    prefers_new_until: Option<Instant>,
 }
 
 /// An entry that a server refused to sign.
@@ -118,7 +124,14 @@ impl SvidRenewer {
             roots: Vec::new(),
             batch_max: BATCH_MAX,
             is_failing: false,
+            prefers_new_until: None,
         }
+    }
+
+    /// Begins with the SVIDs of the previous process, and serves them from `until` on.
+    pub(super) fn resume(&mut self, saved: BTreeMap<String, CachedSvid>, until: Instant) {
+        saved.into_values().for_each(|cached| self.insert(cached));
+        self.prefers_new_until = Some(until);
     }
 
     /// Runs until the agent must end, and returns the reason.
@@ -135,6 +148,7 @@ impl SvidRenewer {
             self.handle_new_roots(&registry);
             let plan = self.plan(&registry);
             if plan.sign.is_empty() {
+                self.prefers_new_until = None;
                 self.publish(&registry);
                 // `entry create -waitAgents` waits for this report, so entries that may still be
                 // signed delay it.
@@ -167,6 +181,7 @@ impl SvidRenewer {
                     // The batch may have been too large.
                     self.batch_max = (self.batch_max / 2).max(1);
                     self.is_failing = true;
+                    self.prefers_new_until = None;
                     self.publish_latest();
                     if let Err(fatal) = self.agent.handle(error).await {
                         return fatal;
@@ -313,7 +328,7 @@ impl SvidRenewer {
             _ = self.registries.changed() => {}
             _ = self.identities.changed() => {}
             () = self.demand.more() => {}
-            () = tokio::time::sleep_until(until) => {}
+            () = sleep_until(until) => {}
         }
     }
 
@@ -342,6 +357,10 @@ impl SvidRenewer {
             tokio::select! {
                 answer = &mut call => break answer,
                 Ok(()) = self.registries.changed() => self.publish_latest(),
+                Some(()) = OptionFuture::from(self.prefers_new_until.map(sleep_until)) => {
+                    self.prefers_new_until = None;
+                    self.publish_latest();
+                }
                 () = &mut slow, if !self.is_failing => {
                     self.is_failing = true;
                     self.publish_latest();
@@ -414,14 +433,19 @@ impl SvidRenewer {
         self.refusals.remove(&id);
         SVID_REFUSED.clear(&id);
         tracing::debug!(entry = id, spiffe_id = %svid.id, "SVID updated");
-        self.issuers.record_intermediates(svid);
-        self.issuers
-            .record(&id, svid.issuers(), svid.expires_at, cached.arrival);
         let registry = self.registries.borrow().clone();
         if registry.is_some_and(|registry| cached.due_at(&registry) <= environment::now()) {
             // Avoids a busy loop while the server still signs with the old authority.
             self.record_refusal(&cached.entry, None);
         }
+        self.insert(cached);
+    }
+
+    fn insert(&mut self, cached: CachedSvid) {
+        let (id, svid) = (cached.entry.id.clone(), &cached.svid);
+        self.issuers.record_intermediates(svid);
+        self.issuers
+            .record(&id, svid.issuers(), svid.expires_at, cached.arrival);
         self.cached.insert(id, cached);
     }
 
@@ -436,12 +460,16 @@ impl SvidRenewer {
     /// Publishes a snapshot if it differs from the last one.
     fn publish(&self, registry: &Registry) {
         let now = environment::now();
+        let serves_saved = self
+            .prefers_new_until
+            .is_none_or(|until| until <= Instant::now());
         let identity = |(id, entry): (&String, &Arc<Entry>)| {
             let cached = self
                 .cached
                 .get(id)
                 .filter(|cached| cached.serves(entry, now));
             let refusal = self.refusals.get(id);
+            let cached = cached.filter(|c| !c.is_saved || serves_saved || refusal.is_some());
             // After the pause a call waits, so that its entry is requested again.
             let current = refusal.filter(|refusal| refusal.is_pausing());
             let identity = Identity {
@@ -460,12 +488,19 @@ impl SvidRenewer {
             is_signing_failing: self.is_failing,
             is_host_locked: self.agent.is_locked(),
         };
-        self.published.send_if_modified(|now| {
-            let is_same = now.as_ref().is_some_and(|now| now.is_equivalent(&next));
-            if !is_same {
-                *now = Some(Arc::new(next));
-            }
-            !is_same
-        });
+        let last = self.published.borrow().clone();
+        if last.is_some_and(|last| last.is_equivalent(&next)) {
+            return;
+        }
+        // First, so that the next process cannot serve what this one has withdrawn.
+        let owner = Owner::new(
+            &self.agent.svid(),
+            self.agent.servers(),
+            self.agent.config(),
+        );
+        let cluster_cas = lock(&self.agent.cluster_cas).clone();
+        let cache = &self.agent.restart_cache;
+        cache.save(owner, registry, &self.cached, cluster_cas);
+        self.published.send_replace(Some(Arc::new(next)));
     }
 }

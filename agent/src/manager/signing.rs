@@ -14,7 +14,6 @@ use chancery_client::credentials::{self, Svid, WorkloadKeyType};
 use chancery_client::seen::{self, EntryVersion};
 use chancery_client::servers;
 use chancery_client::suspension::SuspendedItems;
-use chancery_identity::pki;
 use rcgen::{KeyPair, PublicKeyData as _};
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -101,9 +100,6 @@ impl Signed<'_> {
     pub(super) fn accept(&self, rules: &Rules<'_>) -> Result<CachedSvid, Flaw> {
         let chain = &self.svid.cert_chain;
         let origin = rules.x509(chain, &self.key.subject_public_key_info(), self.version)?;
-        let leaf = chain
-            .first()
-            .and_then(|der| pki::Certificate::parse(der).ok());
         let svid = Svid {
             id: rules.entry.spiffe_id.clone(),
             chain: chain.clone(),
@@ -115,7 +111,7 @@ impl Signed<'_> {
             arrival: Arrival::of(&svid),
             renew_at: svid.renew_at(environment::fraction()),
             authority: Some(origin.root.authority_id()),
-            has_dns_names: leaf.is_none_or(|leaf| !leaf.dns_names().is_empty()),
+            is_saved: false,
             spread: environment::fraction(),
             wanted_at: svid.issued_at,
             entry: Arc::clone(rules.entry),

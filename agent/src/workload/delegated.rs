@@ -9,7 +9,7 @@ use chancery_identity::selector::{Selector, SelectorSet};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::attest::Caller;
+use super::attest::{Attestation, Caller};
 use super::grpc::{self, Methods};
 use super::messages::{Refusal, StreamKind, id_message};
 use super::workloads::{JwtRequest, Workload, Workloads, attestation_failed};
@@ -32,7 +32,7 @@ pub(super) struct DelegatedIdentity(pub(super) Arc<Workloads>);
 /// The workload that a delegate names.
 #[derive(Default)]
 struct Subject {
-    selectors: SelectorSet,
+    attestation: Attestation,
     /// Set if the delegate named a process.
     process: Option<Arc<Caller>>,
 }
@@ -76,9 +76,9 @@ impl DelegatedIdentity {
     fn authorize(&self, delegate: &Workload) -> Result<(), Status> {
         Workload::check(&delegate.caller)?;
         let index = self.0.index()?;
-        let identities = index.all_matching(&delegate.selectors);
+        let identities = index.all_matching(&delegate.attestation.selectors);
         let Some(first) = identities.first() else {
-            return Err(Refusal::no_identity().into());
+            return Err(self.0.refuse(delegate, Refusal::no_identity()));
         };
         let authorized = &self.0.settings.authorized_delegates;
         if identities
@@ -92,9 +92,8 @@ impl DelegatedIdentity {
             spiffe_id,
             "refused a caller that is not in authorized_delegates"
         );
-        Err(Status::permission_denied(
-            "caller not configured as an authorized delegate",
-        ))
+        let refusal = Status::permission_denied("caller not configured as an authorized delegate");
+        Err(self.0.refuse(delegate, refusal))
     }
 
     async fn subject(&self, selectors: Vec<types::Selector>, pid: i32) -> Result<Subject, Status> {
@@ -110,16 +109,16 @@ impl DelegatedIdentity {
             let selectors = selectors.collect::<Result<Vec<_>, _>>();
             let invalid = |_| Status::invalid_argument("could not parse provided selectors");
             return Ok(Subject {
-                selectors: selectors.map_err(invalid)?.into(),
+                attestation: SelectorSet::from(selectors.map_err(invalid)?).into(),
                 process: None,
             });
         }
-        let (process, selectors) = self.0.attestors.attest_pid(pid).await.map_err(|error| {
+        let (process, attestation) = self.0.attestors.attest_pid(pid).await.map_err(|error| {
             tracing::warn!(pid, %error, "workload attestation for a delegate failed");
             attestation_failed()
         })?;
         Ok(Subject {
-            selectors,
+            attestation,
             process: Some(process),
         })
     }
@@ -128,10 +127,13 @@ impl DelegatedIdentity {
         self: Arc<Self>,
         kind: StreamKind,
         delegate: Workload,
-        Subject { selectors, process }: Subject,
+        Subject {
+            attestation,
+            process,
+        }: Subject,
     ) -> Result<Response, Status> {
         let (workloads, slot) = (Arc::clone(&self.0), Arc::clone(&delegate.slot));
-        workloads.stream(kind, selectors, &slot, move || {
+        workloads.stream(kind, attestation, &slot, move || {
             let alive = process.as_deref().map_or(Ok(()), Workload::check);
             std::future::ready(self.authorize(&delegate).and(alive))
         })
@@ -143,7 +145,7 @@ impl DelegatedIdentity {
         let subject = self.subject(request.selectors, request.pid).await?;
         let tokens = self
             .0
-            .jwt_svids(StreamKind::DelegatedSvids, &subject.selectors, audience)
+            .jwt_svids(StreamKind::DelegatedSvids, &subject.attestation, audience)
             .await?;
         let svids = tokens.into_iter().map(|(entry, token)| types::Jwtsvid {
             token: token.text.to_string(),

@@ -41,7 +41,7 @@ impl Processes for ProcessesService {
         }
         let ExplainProcessRequest { pid, spiffe_id } = request.into_inner();
         let pid = if pid == 0 { caller.pid() } else { pid };
-        let (_, selectors) =
+        let (_, attestation) =
             self.0
                 .attestors
                 .attest_pid(pid)
@@ -56,8 +56,8 @@ impl Processes for ProcessesService {
                 })?;
 
         let snapshot = self.0.latest.snapshots().borrow().clone();
-        let mut ranking =
-            Ranking::new(selectors.iter().map(ToString::to_string)).expecting(spiffe_id);
+        let mut ranking = Ranking::new(attestation.selectors.iter().map(ToString::to_string))
+            .expecting(spiffe_id);
         if let Some(snapshot) = &snapshot {
             // The entry of a join token names the agent, and matches no process.
             let wanted = snapshot
@@ -83,6 +83,7 @@ fn candidate(snapshot: &Snapshot, identity: &Identity) -> Candidate {
         spiffe_id: entry.spiffe_id.clone(),
         selectors: entry.selectors.iter().map(ToString::to_string).collect(),
         hint: entry.hint.clone(),
+        position: entry.position,
         created_at: entry.created_at,
         obstacle: obstacle(snapshot, identity),
     }

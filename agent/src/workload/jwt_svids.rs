@@ -331,8 +331,10 @@ impl JwtSvids {
         let mut failure = None;
         for token in tokens {
             match token {
-                Ok((_, token)) if token.has_expired(now) && valid.is_empty() => {
-                    return Err(expired());
+                // It was valid when the call began.
+                Ok((entry, token)) if token.has_expired(now) && valid.is_empty() => {
+                    let token = self.get(&entry, audience.clone(), bundle).await?;
+                    valid.push((entry, token));
                 }
                 Ok((_, token)) if token.has_expired(now) => {}
                 Ok(token) => valid.push(token),

@@ -35,7 +35,7 @@ impl Methods for LocksApi {
         let rate = self.0.settings.limits.rates.watch_revocations;
         self.0
             .rate_limiter
-            .check(WATCH, rate, &workload.selectors)?;
+            .check(WATCH, rate, &workload.attestation.selectors)?;
         // A connection with a stream is never evicted.
         let guard = workload.slot.open_stream();
         let watcher = Watcher {
@@ -88,9 +88,12 @@ impl Watcher {
         Workload::check(&self.workload.caller)?;
         let index = self.workloads.index()?;
         let may_verify = self.workloads.settings.allow_unauthenticated_verifiers
-            || !index.all_matching(&self.workload.selectors).is_empty();
-        may_verify
-            .then_some(())
-            .ok_or_else(|| Refusal::no_identity().into())
+            || !index
+                .all_matching(&self.workload.attestation.selectors)
+                .is_empty();
+        may_verify.then_some(()).ok_or_else(|| {
+            self.workloads
+                .refuse(&self.workload, Refusal::no_identity())
+        })
     }
 }

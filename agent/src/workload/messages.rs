@@ -6,7 +6,6 @@ use std::sync::Arc;
 use chancery_api::spire::api::agent::delegatedidentity::v1 as delegated;
 use chancery_api::spire::api::types;
 use chancery_api::workload as api;
-use chancery_base::environment;
 use chancery_client::credentials::Svid;
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::SpiffeId;
@@ -17,6 +16,7 @@ use zeroize::Zeroize as _;
 use super::grpc::EncodedMessage;
 use super::index::IdentityIndex;
 use super::sds::SecretNames;
+use crate::entry::Entry;
 use crate::snapshot::{Identity, Snapshot, has_roots};
 
 /// The message of [`Refusal::no_identity`].
@@ -78,26 +78,50 @@ impl StreamKind {
             Self::Secrets(_) | Self::DelegatedSvids => index.all_matching(selectors),
             _ => index.matching(selectors),
         };
-        if matches!(self, Self::DelegatedSvids | Self::BrokerSvids) {
-            identities.retain(|identity| identity.entry.is_delegable);
-        }
-        if let Self::WitSvids(id) = self {
-            identities.retain(|identity| id.is_empty() || identity.entry.spiffe_id == *id);
-        }
+        identities.retain(|identity| self.admits(&identity.entry));
         identities
+    }
+
+    /// Whether a workload that matches the entry receives it in such a stream.
+    pub(super) fn admits(&self, entry: &Entry) -> bool {
+        match self {
+            Self::DelegatedSvids | Self::BrokerSvids => entry.is_delegable,
+            Self::WitSvids(id) => id.is_empty() || entry.spiffe_id == *id,
+            _ => true,
+        }
+    }
+
+    /// Whether the message has the X.509-SVIDs of all identities, in their order.
+    pub(super) fn lists_x509_svids(&self) -> bool {
+        matches!(
+            self,
+            Self::X509Svids | Self::DelegatedSvids | Self::BrokerSvids
+        )
+    }
+
+    pub(super) fn has_wit_svids(&self) -> bool {
+        matches!(self, Self::WitSvids(_))
+    }
+
+    /// Whether it matters which identity is the first.
+    pub(super) fn has_default(&self) -> bool {
+        match self {
+            Self::Secrets(names) => names.has_default(),
+            _ => self.lists_x509_svids() || self.has_wit_svids(),
+        }
     }
 
     /// Those of the identities whose X.509-SVIDs the message contains.
     pub(super) fn with_svid<'a>(&self, identities: &[&'a Identity]) -> Vec<&'a Identity> {
         match self {
-            Self::X509Svids | Self::DelegatedSvids | Self::BrokerSvids => identities.to_vec(),
             Self::Secrets(names) => names.with_svid(identities),
+            _ if self.lists_x509_svids() => identities.to_vec(),
             _ => Vec::new(),
         }
     }
 
-    /// The message for a workload with these identities. Missing and expired SVIDs are left out;
-    /// `None` if no valid one remains.
+    /// The message for a workload with these identities. Those without an SVID are left out;
+    /// `None` if no SVID remains.
     ///
     /// # Errors
     /// The workload may not receive this stream.
@@ -164,9 +188,8 @@ fn refusal_of_all(identities: &[&Identity]) -> Option<Refusal> {
 }
 
 fn delegated_svids(snapshot: &Snapshot, identities: &[&Identity]) -> Option<EncodedMessage> {
-    let now = environment::now();
     let svids = identities.iter().filter_map(|identity| {
-        let svid = identity.valid_svid(now)?;
+        let svid = identity.svid.as_deref()?;
         Some(delegated::X509svidWithKey {
             x509_svid: Some(types::X509svid {
                 cert_chain: svid.chain.clone(),
@@ -208,8 +231,7 @@ fn x509_svids(snapshot: &Snapshot, identities: &[&Identity]) -> api::X509svidRes
         hint: identity.entry.hint.clone(),
     };
     let svids = identities.iter();
-    let now = environment::now();
-    let svids = svids.filter_map(|identity| Some(message(identity, identity.valid_svid(now)?)));
+    let svids = svids.filter_map(|identity| Some(message(identity, identity.svid.as_deref()?)));
     api::X509svidResponse {
         svids: svids.collect(),
         crl: Vec::new(),

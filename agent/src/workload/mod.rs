@@ -3,11 +3,16 @@
 //!
 //! | module | what it does |
 //! | --- | --- |
-//! | `socket`, `connections`, `connection_slots` | accepts connections and limits their number |
-//! | `request_body`, `rate_limiter`, `limits` | limits requests and calls |
+//! | `socket`, `socket_store` | creates sockets, and keeps them open through a restart under systemd |
+//! | `socket_server`, `connections` | accepts and serves connections, also while the agent starts |
+//! | `connection_slots`, `call_slots` | limits the number of connections and of open calls |
+//! | `request_body`, `rate_limiter`, `limits` | limits the size and rate of requests |
+//! | `visibility` | detects callers whose processes the agent cannot see |
 //! | `http2_authority` | accepts clients that send the socket's path as the HTTP/2 authority |
 //! | `attest` | workload attestation: selectors of the calling process |
 //! | `index` | finds the identities that match these selectors |
+//! | `uncertain` | finds those that depend on selectors which are not known now |
+//! | `lineup` | decides which identities the next message of a stream has |
 //! | `topics`, `messages` | streams updates, encoded once per set of selectors |
 //! | `jwt_svids`, `unverified_jwt`, `validate` | JWT-SVIDs: requests, cache, validation |
 //! | `wit`, `proof_tokens` | WIT-SVIDs: cache and renewal; proof tokens for them |
@@ -25,6 +30,7 @@
 
 pub mod attest;
 pub(crate) mod broker;
+mod call_slots;
 pub(crate) mod client_svids;
 mod conditions;
 mod connection_slots;
@@ -37,6 +43,7 @@ pub mod http2_authority;
 mod index;
 mod jwt_svids;
 mod limits;
+mod lineup;
 mod locks;
 mod messages;
 pub mod proof_tokens;
@@ -46,14 +53,18 @@ mod revocations;
 pub mod sds;
 mod service;
 mod socket;
+mod socket_server;
+mod socket_store;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod uncertain;
 mod unregistered;
 pub mod unverified_jwt;
 pub mod validate;
+mod visibility;
 mod wit;
 mod workloads;
 
@@ -61,9 +72,10 @@ use std::sync::Arc;
 
 use chancery_api::chancery::explain::v1::processes_server::ProcessesServer;
 use chancery_api::chancery::inspect::v1::Diagnostics;
-use chancery_api::chancery::workload::v1::conditions_server::ConditionsServer;
-use chancery_api::grpc::health::v1::health_server::HealthServer;
-use tokio::net::UnixListener;
+use chancery_api::chancery::workload::v1::conditions_server::{self, ConditionsServer};
+use chancery_api::grpc::health::v1::health_server::{self, HealthServer};
+use chancery_base::unix_socket::Listener;
+use tokio::sync::watch;
 use tonic::service::Routes;
 
 use crate::acceptance::Requester;
@@ -76,9 +88,9 @@ use conditions::ConditionsService;
 pub(crate) use connections::accept;
 use delegated::DelegatedIdentity;
 use explain::ProcessesService;
-use grpc::Server;
-pub(crate) use health::HEALTH_PROBLEM;
+use grpc::{Methods as _, Server};
 use health::HealthService;
+pub(crate) use health::ensure_serving;
 use jwt_svids::JwtSvids;
 pub(crate) use limits::{Limits, Rates};
 use locks::LocksApi;
@@ -89,6 +101,9 @@ use sds::Sds;
 pub(crate) use sds::SdsSettings;
 use service::WorkloadApi;
 pub(crate) use socket::{SocketFolders, check_path, check_unused, listen, listen_for_group};
+pub(crate) use socket_server::SocketServer;
+pub(crate) use socket_store::SocketStore;
+pub(crate) use visibility::Visibility;
 use wit::WitRenewer;
 use workloads::Sources;
 pub(crate) use workloads::Workloads;
@@ -138,13 +153,13 @@ impl Workloads {
         Self::with_sources(snapshots, demand, sources, settings)
     }
 
-    /// Serves the Workload API and SDS, and updates the streams of all services, until the manager
-    /// stops publishing snapshots.
-    pub(crate) async fn serve(
+    /// Serves the Workload API and SDS on the socket of `server`. The future updates the streams of all
+    /// services, until the manager stops publishing snapshots.
+    pub(crate) fn serve<D: Fn() -> Diagnostics + Send + Sync + 'static>(
         self: Arc<Self>,
-        listener: UnixListener,
-        diagnostics: impl Fn() -> Diagnostics + Send + Sync + 'static,
-    ) {
+        server: &SocketServer,
+        diagnostics: D,
+    ) -> impl Future<Output = ()> + use<D> {
         let snapshots = self.latest.snapshots();
         let mut routes = Routes::new(Server::new(WorkloadApi(Arc::clone(&self))))
             .add_service(Server::new(ProofTokens(Arc::clone(&self))))
@@ -153,9 +168,12 @@ impl Workloads {
             .add_service(ProcessesServer::new(ProcessesService(Arc::clone(&self))))
             .add_service(ConditionsServer::new(ConditionsService {
                 snapshots: snapshots.clone(),
-                diagnostics: Box::new(diagnostics),
+                diagnostics: Some(Box::new(diagnostics)),
             }))
-            .add_service(HealthServer::new(HealthService { snapshots }));
+            .add_service(HealthServer::new(HealthService {
+                snapshots,
+                visibility: server.visibility(),
+            }));
         let mut names = vec!["SpiffeWorkloadAPI", "grpc.health.v1.Health"];
         names.extend(
             self.settings
@@ -167,7 +185,11 @@ impl Workloads {
             routes = routes.add_service(Server::new(Sds::new(Arc::clone(&self), settings)));
             names.push(sds::SERVICE);
         }
-        let routes = with_reflection(routes, &names);
+        server.set_ready(with_reflection(routes, &names));
+        self.update_streams()
+    }
+
+    async fn update_streams(self: Arc<Self>) {
         let renew_wit_svids = async {
             match &self.wit_renewer {
                 Some(renewer) => renewer.run(&self.wit_svids, self.latest.snapshots()).await,
@@ -177,16 +199,53 @@ impl Workloads {
         tokio::select! {
             () = renew_wit_svids => {}
             () = self.remove_tainted_jwt_svids() => {}
-            () = connections::serve(listener, routes, &self.settings.limits) => {}
             () = self.topics.run() => {}
         }
     }
 
-    /// Serves the admin socket: the Delegated Identity API, and the services in `routes`.
-    pub(crate) async fn serve_admin(self: Arc<Self>, listener: UnixListener, routes: Routes) {
-        let routes = routes.add_service(Server::new(DelegatedIdentity(self)));
-        connections::serve(listener, routes, &Limits::of_delegates()).await;
+    /// Serves the Delegated Identity API on the admin socket, beside the services in `routes`.
+    pub(crate) fn serve_delegates(self: Arc<Self>, server: &SocketServer, routes: Routes) {
+        server.set_ready(routes.add_service(Server::new(DelegatedIdentity(self))));
     }
+}
+
+impl SocketServer {
+    /// For the socket of the Workload API. Until [`Workloads::serve`], only health checks and requests for
+    /// the conditions are answered.
+    pub(crate) fn for_workloads(
+        listener: Listener,
+        limits: &Limits,
+        visibility: Visibility,
+    ) -> Self {
+        let visibility = Arc::new(visibility);
+        let (_, snapshots) = watch::channel(None);
+        let health = HealthService {
+            snapshots: snapshots.clone(),
+            visibility: Some(Arc::clone(&visibility)),
+        };
+        let conditions = ConditionsService {
+            snapshots,
+            diagnostics: None,
+        };
+        let starting =
+            Routes::new(HealthServer::new(health)).add_service(ConditionsServer::new(conditions));
+        let waits = |method: &str| {
+            !is_of(method, health_server::SERVICE_NAME)
+                && !is_of(method, conditions_server::SERVICE_NAME)
+        };
+        Self::start(listener, limits, Some(visibility), starting, waits)
+    }
+
+    /// For the admin socket, with the services in `routes`. Delegates wait until [`Workloads::serve_delegates`].
+    pub(crate) fn for_admins(listener: Listener, routes: Routes) -> Self {
+        let waits = |method: &str| is_of(method, DelegatedIdentity::NAME);
+        Self::start(listener, &Limits::of_delegates(), None, routes, waits)
+    }
+}
+
+/// Whether the path of a call belongs to the service with this name.
+fn is_of(method: &str, service: &str) -> bool {
+    method.split('/').nth(1) == Some(service)
 }
 
 /// Adds gRPC server reflection for the services with these names.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use chancery_api::chancery::workload::v1 as api;
 use chancery_base::environment;
-use chancery_identity::selector::SelectorSet;
 use chancery_identity::wpt::{TTL_SECONDS, TTL_SECONDS_MAX};
 use tonic::Status;
 use tonic::body::Body;
 use url::Url;
 
+use super::attest::Attestation;
 use super::grpc::{self, Methods};
 use super::messages::{Refusal, StreamKind};
 use super::wit::{Lookup, WitSvid};
@@ -83,7 +83,7 @@ impl ProofTokens {
         let read = self.0.read::<api::CreateProofTokenRequest>(request);
         let (workload, request) = read.await?;
         let rate = self.0.settings.limits.rates.create_proof_token;
-        let selectors = &workload.selectors;
+        let selectors = &workload.attestation.selectors;
         let limiter = &self.0.rate_limiter;
         limiter.check(CREATE_PROOF_TOKEN, rate, selectors)?;
         check_audience(&request.audience).map_err(Status::invalid_argument)?;
@@ -96,7 +96,9 @@ impl ProofTokens {
                 return Err(Status::invalid_argument(why));
             }
         };
-        let (spiffe_id, svid) = self.wit_svid(selectors, request.spiffe_id).await?;
+        let (spiffe_id, svid) = self
+            .wit_svid(&workload.attestation, request.spiffe_id)
+            .await?;
         // Signing takes a while.
         Workload::check(&workload.caller)?;
         let expires_at = svid.expires_at.min(environment::now() + ttl);
@@ -112,10 +114,14 @@ impl ProofTokens {
     /// The SPIFFE ID and WIT-SVID of a workload's first identity, or of the requested one.
     async fn wit_svid(
         &self,
-        selectors: &SelectorSet,
+        attestation: &Attestation,
         requested_id: String,
     ) -> Result<(String, Arc<WitSvid>), Status> {
         let (cache, kind) = (&self.0.wit_svids, StreamKind::WitSvids(requested_id));
+        let selectors = &self
+            .0
+            .settled_selectors(&kind, attestation.clone(), "")
+            .await?;
         let (mut changes, mut snapshots) = (cache.changes(), self.0.latest.snapshots());
         let mut _wanted = None;
         loop {

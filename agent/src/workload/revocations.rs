@@ -32,7 +32,7 @@ impl Methods for RevocationsApi {
         let (workload, ()) = self.0.read(request).await?;
         let rate = self.0.settings.limits.rates.watch_revocations;
         let limiter = &self.0.rate_limiter;
-        limiter.check(WATCH, rate, &workload.selectors)?;
+        limiter.check(WATCH, rate, &workload.attestation.selectors)?;
         // A connection with a stream is never evicted.
         let guard = workload.slot.open_stream();
         let watcher = Watcher {
@@ -76,8 +76,13 @@ impl Watcher {
     fn check(&self) -> Result<(), Status> {
         Workload::check(&self.workload.caller)?;
         let index = self.workloads.index()?;
-        match index.all_matching(&self.workload.selectors).is_empty() {
-            true => Err(Refusal::no_identity().into()),
+        match index
+            .all_matching(&self.workload.attestation.selectors)
+            .is_empty()
+        {
+            true => Err(self
+                .workloads
+                .refuse(&self.workload, Refusal::no_identity())),
             false => Ok(()),
         }
     }

@@ -82,10 +82,13 @@ impl WorkloadApi {
         kind: StreamKind,
         (method, rate): (&'static str, u32),
     ) -> Result<Response, Status> {
-        let (caller, selectors) = (Arc::clone(&workload.caller), workload.selectors.clone());
-        self.0.rate_limiter.check(method, rate, &selectors)?;
+        let attestation = workload.attestation.clone();
+        self.0
+            .rate_limiter
+            .check(method, rate, &attestation.selectors)?;
+        let caller = Arc::clone(&workload.caller);
         let check = move || std::future::ready(Workload::check(&caller));
-        let stream = self.0.stream(kind, selectors, &workload.slot, check);
+        let stream = self.0.stream(kind, attestation, &workload.slot, check);
         // `healthcheck` asks for the X.509 bundles, usually without an identity.
         if let Err(status) = &stream
             && method != FETCH_X509_BUNDLES
@@ -105,10 +108,14 @@ impl WorkloadApi {
     async fn fetch_jwt_svid(&self, request: Request) -> Result<Response, Status> {
         let (workload, request) = self.0.read::<api::JwtsvidRequest>(request).await?;
         let rate = self.0.settings.limits.rates.fetch_jwt_svid;
-        let selectors = &workload.selectors;
-        self.0.rate_limiter.check(FETCH_JWT_SVID, rate, selectors)?;
+        let attestation = &workload.attestation;
+        self.0
+            .rate_limiter
+            .check(FETCH_JWT_SVID, rate, &attestation.selectors)?;
         let request = JwtRequest::new(request.audience, request.spiffe_id)?;
-        let tokens = self.0.jwt_svids(StreamKind::X509Svids, selectors, request);
+        let tokens = self
+            .0
+            .jwt_svids(StreamKind::X509Svids, attestation, request);
         let note = |status: &Status| self.0.unregistered.note(FETCH_JWT_SVID, &workload, status);
         let tokens = tokens.await.inspect_err(note)?;
         for (entry, token) in &tokens {
@@ -142,12 +149,15 @@ impl WorkloadApi {
         }
         let index = self.0.index()?;
         // Workloads without an identity may validate tokens of the agent's trust domain.
-        let bundles = workload_bundles(&index.snapshot, &index.matching(&workload.selectors));
+        let bundles = workload_bundles(
+            &index.snapshot,
+            &index.matching(&workload.attestation.selectors),
+        );
         let claims = &self.0.settings.allowed_foreign_jwt_claims;
         let (token, audience) = (&request.svid, &request.audience);
         let claims = validate(token, audience, bundles, claims, environment::now())?;
         let (id, revocations) = (&claims.spiffe_id, &self.0.revocations);
-        if revocations.is_in_doubt(id) {
+        if revocations.is_in_doubt(id).await {
             return Err(Status::unavailable(format!(
                 "cannot tell whether {id} is revoked: no server has sent the revocations yet; try again"
             )));

@@ -70,6 +70,7 @@ pub struct Server {
     dir: tempfile::TempDir,
     published: watch::Sender<Option<Arc<Snapshot>>>,
     serving: tokio::task::JoinHandle<()>,
+    _server: super::SocketServer,
 }
 
 impl Drop for Server {
@@ -112,11 +113,14 @@ impl Server {
             revocations,
             locks: Default::default(),
         };
+        let visibility = super::Visibility::new(true);
+        let server = super::SocketServer::for_workloads(listener, &settings.limits, visibility);
         let workloads = Workloads::with_sources(published.subscribe(), demand, sources, settings);
         Self {
             dir,
             published,
-            serving: tokio::spawn(workloads.serve(listener, Default::default)),
+            serving: tokio::spawn(workloads.serve(&server, Default::default)),
+            _server: server,
         }
     }
 
@@ -213,6 +217,9 @@ impl Host {
             store_svid: false,
             is_delegable: true,
             has_jti: false,
+            position: 0,
+            expires_at: None,
+            svid_digest: Vec::new(),
             is_prefetched: true,
         });
         let identity = Identity {

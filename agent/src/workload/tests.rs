@@ -215,7 +215,11 @@ async fn health_check_without_new_svids_reports_what_is_missing() {
     let one = "1 of 2 identities have no valid SVID, and no server signs one";
     let both = "2 of 2 identities have no valid SVID, and no server signs one";
     for (host, status, problem) in [
-        (None, ServingStatus::NotServing, None),
+        (
+            None,
+            ServingStatus::NotServing,
+            Some(crate::conditions::STARTING),
+        ),
         (Some(&host), ServingStatus::Serving, None),
         (
             Some(&host.clone().signing_fails(true)),
@@ -243,7 +247,7 @@ async fn health_check_without_new_svids_reports_what_is_missing() {
         }
         let answer = health.check(HealthCheckRequest::default()).await;
         let answer = answer.expect("answers");
-        let found = answer.metadata().get(HEALTH_PROBLEM);
+        let found = answer.metadata().get(health::HEALTH_PROBLEM);
         assert_eq!(found.map(|found| found.to_str().expect("a text")), problem);
         assert_eq!(answer.get_ref().status(), status);
     }

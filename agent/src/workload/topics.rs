@@ -1,177 +1,187 @@
 //! Streams of messages, shared by workloads with the same selectors.
 //!
-//! Workloads with the same selectors receive the same messages. A [`Topic`] encodes each message
-//! once for all of them, and wakes them only if the message changed. There is no queue: a slow
-//! client receives the latest message next.
+//! A [`Topic`] encodes each message once for all its streams, and wakes them only if the message
+//! changed. There is no queue: a slow client receives the latest message next. A topic remembers what
+//! it has sent, so a new stream joins it only while it would begin with the same message.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
-use chancery_base::environment;
+use chancery_base::backoff::Backoff;
+use chancery_base::{environment, lock};
 use chancery_identity::selector::SelectorSet;
 use tokio::sync::watch;
 use tonic::Status;
 
+use super::attest::{Attestation, Attestors};
 use super::grpc::EncodedMessage;
 use super::index::{IdentityIndex, LatestIndex};
+use super::lineup::{Next, line_up};
 use super::messages::{Refusal, StreamKind};
 use super::wit::{self, WitSvids};
-use crate::snapshot::{Demand, DemandGuard, Identity, Snapshot};
+use crate::snapshot::{Demand, DemandGuard, Identity};
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum TopicState {
-    /// No SVID is signed yet.
-    Pending,
-    /// For example because no entry matches.
-    Refused(Refusal),
-    Message {
-        message: EncodedMessage,
-        /// No SVID is missing, except those that cannot be signed soon. The first message of a
-        /// stream waits for this. Later ones do not, so that an entry that cannot be signed never
-        /// delays a renewal.
-        is_complete: bool,
-    },
-}
+/// Range of the pause before an incomplete attestation is repeated.
+pub(super) const ATTEST_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const ATTEST_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-impl TopicState {
-    /// Whether subscribers that received `previous`, or wait behind it, must wake.
-    fn must_notify(&self, previous: &Self) -> bool {
-        match (self, previous) {
-            (Self::Pending, _) => false,
-            (
-                Self::Message {
-                    message,
-                    is_complete,
-                },
-                Self::Message {
-                    message: previous_message,
-                    is_complete: was_complete,
-                },
-            ) => message != previous_message || (*is_complete && !was_complete),
-            _ => self != previous,
-        }
-    }
-}
-
-type Key = (StreamKind, SelectorSet);
-
-/// The messages of one kind for one set of selectors.
-pub(super) struct Topic {
-    kind: StreamKind,
-    selectors: SelectorSet,
+/// What all topics read.
+pub(super) struct TopicSources {
+    pub(super) latest: LatestIndex,
+    pub(super) demand: Demand,
+    pub(super) wit_svids: WitSvids,
+    pub(super) attestors: Arc<Attestors>,
     /// Whether workloads without an identity receive the agent's own bundle.
-    allows_unauthenticated: bool,
-    state: watch::Sender<TopicState>,
-    topic_demand: Mutex<TopicDemand>,
+    pub(super) allow_unauthenticated_verifiers: bool,
 }
 
-struct TopicDemand {
+/// The messages of one kind for one attestation.
+struct Topic {
+    kind: StreamKind,
+    sources: Arc<TopicSources>,
+    /// `None` before the first message. An error ends the streams.
+    message: watch::Sender<Option<Result<EncodedMessage, Refusal>>>,
+    state: Mutex<TopicState>,
+}
+
+struct TopicState {
+    attestation: Attestation,
+    /// A task repeats the attestation.
+    is_attesting: bool,
     /// Keeps the SVIDs current while there are subscribers.
     guard: DemandGuard,
-    /// Unix second at which the first SVID of the message expires; in the past while one is
-    /// missing.
-    complete_until: i64,
+    /// What the last update has read.
+    index: Weak<IdentityIndex>,
+    /// The identities of the last message.
+    sent: Vec<Identity>,
+    /// Unix second until which new streams may join.
+    open_until: i64,
 }
 
 impl Topic {
-    fn update(&self, index: &IdentityIndex, topics: &Topics) {
-        let identities = self.kind.identities(index, &self.selectors);
-        let snapshot = &index.snapshot;
-        let (message, complete_until) = if self.has_wit_svids() {
-            self.hold(&identities, &topics.wit_svids.demand);
-            let wit = wit::message(&topics.wit_svids, &identities, &snapshot.bundle);
-            (wit.message, wit.complete_until)
+    /// Publishes the message for the latest snapshot, if it is due.
+    fn update(self: &Arc<Self>) {
+        let mut state = lock(&self.state);
+        let Some(index) = self.sources.latest.get() else {
+            return;
+        };
+        state.index = Arc::downgrade(&index);
+        let now = environment::now();
+        let lineup = line_up(&self.kind, &index, &state.attestation, &state.sent, now);
+        if lineup.is_undecided && !std::mem::replace(&mut state.is_attesting, true) {
+            tokio::spawn(Self::attest_again(Arc::downgrade(self)));
+        }
+        let identities = Vec::from_iter(&lineup.identities);
+        let mut complete_until = lineup.complete_until;
+        let (sources, snapshot) = (&self.sources, &index.snapshot);
+        let message = if self.kind.has_wit_svids() {
+            let wanted = identities.iter().map(|identity| &identity.entry.id);
+            state.hold(wanted, &sources.wit_svids.demand);
+            let wit = wit::message(&sources.wit_svids, &identities, &snapshot.bundle);
+            complete_until = complete_until.and(wit.complete_until);
+            wit.message
         } else {
-            let with_svid = self.kind.with_svid(&identities);
-            self.hold(&with_svid, &topics.demand);
-            let complete_until = x509_complete_until(&with_svid, snapshot);
-            let message = self
-                .kind
-                .message(snapshot, &identities, self.allows_unauthenticated);
-            (message, complete_until)
+            state.hold(lineup.wanted.iter().map(|entry| &entry.id), &sources.demand);
+            let is_allowed = sources.allow_unauthenticated_verifiers;
+            self.kind.message(snapshot, &identities, is_allowed)
         };
-        self.topic_demand().complete_until = complete_until.unwrap_or(i64::MIN);
-        let is_complete = complete_until.is_some();
-        let next = match message {
-            Ok(Some(message)) => TopicState::Message {
-                message,
-                is_complete,
-            },
-            Ok(None) => TopicState::Pending,
-            Err(refusal) => TopicState::Refused(refusal),
+        let has_begun = self.message.borrow().is_some();
+        let next = match (message, lineup.for_open_streams) {
+            // The workload may have the identity that it lacks now.
+            (Err(_), _) if !has_begun && lineup.is_undecided => None,
+            (Err(refusal), _) => Some(Err(refusal)),
+            (Ok(message), _) if !has_begun => complete_until.and(message).map(Ok),
+            (Ok(message), Next::Send) => message.map(Ok),
+            (Ok(_), Next::Wait) => None,
+            (Ok(_), Next::End(refusal)) => Some(Err(refusal)),
         };
-        self.state.send_if_modified(|state| {
-            let must_notify = next.must_notify(state);
-            *state = next;
-            must_notify
-        });
-    }
-
-    fn has_wit_svids(&self) -> bool {
-        matches!(self.kind, StreamKind::WitSvids(_))
-    }
-
-    /// Keeps the SVIDs of these identities current.
-    fn hold(&self, identities: &[&Identity], demand: &Demand) {
-        let ids: BTreeSet<_> = identities.iter().map(|i| i.entry.id.clone()).collect();
-        let mut topic_demand = self.topic_demand();
-        if *topic_demand.guard.ids() != ids {
-            topic_demand.guard = demand.hold(ids);
+        state.open_until = match &next {
+            None if !has_begun => i64::MAX,
+            Some(Ok(_)) => complete_until.unwrap_or(i64::MIN),
+            _ => i64::MIN,
+        };
+        if let Some(next) = next {
+            state.sent = lineup.identities;
+            self.message.send_if_modified(|message| {
+                let is_new = message.as_ref() != Some(&next);
+                *message = Some(next);
+                is_new
+            });
         }
     }
 
-    fn topic_demand(&self) -> MutexGuard<'_, TopicDemand> {
-        self.topic_demand
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    /// Asks the missing sources of selectors, until no entry depends on them or the topic is gone.
+    async fn attest_again(topic: Weak<Self>) {
+        let mut backoff = Backoff::new(ATTEST_PAUSE, ATTEST_PAUSE_MAX);
+        while let Some(topic) = topic.upgrade() {
+            let (mut attestation, needed) = {
+                let mut state = lock(&topic.state);
+                let index = topic.sources.latest.get();
+                let needed = index.map(|index| index.by_source.needed(&state.attestation));
+                let Some(needed) = needed.filter(|needed| !needed.is_empty()) else {
+                    state.is_attesting = false;
+                    return;
+                };
+                (state.attestation.clone(), needed)
+            };
+            let attestors = &topic.sources.attestors;
+            attestors.complete(&mut attestation, &needed).await;
+            lock(&topic.state).attestation = attestation;
+            topic.update();
+            drop(topic);
+            tokio::time::sleep(backoff.next(environment::fraction())).await;
+        }
+    }
+
+    /// Whether a new stream with this attestation would begin with the topic's message.
+    fn admits(self: &Arc<Self>, attestation: &Attestation) -> bool {
+        let latest = self.sources.latest.get();
+        let state = lock(&self.state);
+        if !state.attestation.is_same_as(attestation) {
+            return false;
+        }
+        let is_behind = latest.is_some_and(|index| state.index.as_ptr() != Arc::as_ptr(&index));
+        drop(state);
+        if is_behind {
+            self.update();
+        }
+        environment::now() < lock(&self.state).open_until
     }
 }
 
-/// Unix second at which the first X.509-SVID of these identities expires. `None` while one is
-/// missing that can be signed soon.
-fn x509_complete_until(identities: &[&Identity], snapshot: &Snapshot) -> Option<i64> {
-    let now = environment::now();
-    let mut identities = identities.iter();
-    identities.try_fold(i64::MAX, |until, identity| match identity.valid_svid(now) {
-        Some(svid) => Some(until.min(svid.expires_at)),
-        None => snapshot.is_delayed(identity).then_some(until),
-    })
+impl TopicState {
+    /// Keeps the SVIDs of these entries current.
+    fn hold<'a>(&mut self, ids: impl Iterator<Item = &'a String>, demand: &Demand) {
+        let ids: BTreeSet<_> = ids.cloned().collect();
+        if *self.guard.ids() != ids {
+            self.guard = demand.hold(ids);
+        }
+    }
 }
+
+/// The topics of each kind of stream and the selectors with which they began.
+type TopicsByKey = HashMap<(StreamKind, SelectorSet), Vec<Weak<Topic>>>;
 
 /// All topics with subscribers.
 pub(super) struct Topics {
-    latest: LatestIndex,
-    demand: Demand,
-    wit_svids: WitSvids,
-    all: Mutex<HashMap<Key, Weak<Topic>>>,
-    allow_unauthenticated_verifiers: bool,
+    sources: Arc<TopicSources>,
+    all: Mutex<TopicsByKey>,
 }
 
 impl Topics {
-    pub(super) fn new(
-        latest: LatestIndex,
-        demand: Demand,
-        wit_svids: WitSvids,
-        allow_unauthenticated_verifiers: bool,
-    ) -> Self {
+    pub(super) fn new(sources: TopicSources) -> Self {
         Self {
-            latest,
-            demand,
-            wit_svids,
+            sources: Arc::new(sources),
             all: Mutex::default(),
-            allow_unauthenticated_verifiers,
         }
-    }
-
-    fn all(&self) -> MutexGuard<'_, HashMap<Key, Weak<Topic>>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Updates the topics with each snapshot and each new WIT-SVID, until the manager stops publishing.
     pub(super) async fn run(&self) {
-        let mut snapshots = self.latest.snapshots();
+        let mut snapshots = self.sources.latest.snapshots();
         snapshots.mark_changed();
-        let mut wit_changes = self.wit_svids.changes();
+        let mut wit_changes = self.sources.wit_svids.changes();
         loop {
             let is_wit_only = tokio::select! {
                 changed = snapshots.changed() => match changed {
@@ -180,78 +190,80 @@ impl Topics {
                 },
                 Ok(()) = wit_changes.changed() => true,
             };
-            // Locked during the whole update: new subscribers start with this snapshot.
-            let mut all = self.all();
-            let Some(index) = self.latest.get() else {
-                continue;
-            };
-            all.retain(|_, topic| {
-                let topic = topic.upgrade();
-                if let Some(topic) = &topic
-                    && (!is_wit_only || topic.has_wit_svids())
-                {
-                    topic.update(&index, self);
+            let mut all = lock(&self.all);
+            forget_ended(&mut all);
+            for topic in all.values().flatten().filter_map(Weak::upgrade) {
+                if !is_wit_only || topic.kind.has_wit_svids() {
+                    topic.update();
                 }
-                topic.is_some()
-            });
+            }
         }
     }
 
-    /// Subscribes to the messages for these selectors.
+    /// Subscribes to the messages for a workload.
     ///
     /// # Errors
     /// The workload may not receive them, for example because no entry matches.
     pub(super) fn subscribe(
         &self,
         kind: StreamKind,
-        selectors: SelectorSet,
+        attestation: Attestation,
     ) -> Result<Subscription, Status> {
-        let key = (kind, selectors);
-        let mut all = self.all();
-        let known = all.get(&key).and_then(Weak::upgrade);
-        // An SVID of the last message may have expired.
-        let is_current = |topic: &Topic| environment::now() < topic.topic_demand().complete_until;
-        let topic = known.clone().unwrap_or_else(|| self.new_topic(key.clone()));
-        if (known.is_none() || !is_current(&topic))
-            && let Some(index) = self.latest.get()
-        {
-            topic.update(&index, self);
-        }
-        let mut states = topic.state.subscribe();
-        if let TopicState::Refused(refusal) = &*states.borrow() {
-            return Err(refusal.clone().into());
-        }
-        if known.is_none() {
-            all.retain(|_, topic| topic.strong_count() > 0);
-            all.insert(key, Arc::downgrade(&topic));
-        }
-        drop(all);
-        states.mark_changed();
+        let key = (kind, attestation.selectors.clone());
+        // Locked until the topic is listed, so that it misses no snapshot.
+        let mut all = lock(&self.all);
+        let known = all.get(&key).into_iter().flatten().rev();
+        let known = known
+            .filter_map(Weak::upgrade)
+            .find(|topic| topic.admits(&attestation));
+        let topic = match known {
+            Some(topic) => topic,
+            None => {
+                let topic = self.new_topic(key.0.clone(), attestation);
+                topic.update();
+                if let Some(Err(refusal)) = &*topic.message.borrow() {
+                    return Err(refusal.clone().into());
+                }
+                forget_ended(&mut all);
+                all.entry(key).or_default().push(Arc::downgrade(&topic));
+                topic
+            }
+        };
+        let mut messages = topic.message.subscribe();
+        messages.mark_changed();
         Ok(Subscription {
-            states,
-            has_sent: false,
+            messages,
             _topic: topic,
         })
     }
 
-    fn new_topic(&self, (kind, selectors): Key) -> Arc<Topic> {
+    fn new_topic(&self, kind: StreamKind, attestation: Attestation) -> Arc<Topic> {
         Arc::new(Topic {
             kind,
-            selectors,
-            allows_unauthenticated: self.allow_unauthenticated_verifiers,
-            state: watch::Sender::new(TopicState::Pending),
-            topic_demand: Mutex::new(TopicDemand {
-                guard: self.demand.hold(BTreeSet::new()),
-                complete_until: i64::MAX,
+            sources: Arc::clone(&self.sources),
+            message: watch::Sender::new(None),
+            state: Mutex::new(TopicState {
+                attestation,
+                is_attesting: false,
+                guard: self.sources.demand.hold(BTreeSet::new()),
+                index: Weak::new(),
+                sent: Vec::new(),
+                open_until: i64::MAX,
             }),
         })
     }
 }
 
+fn forget_ended(all: &mut TopicsByKey) {
+    all.retain(|_, topics| {
+        topics.retain(|topic| topic.strong_count() > 0);
+        !topics.is_empty()
+    });
+}
+
 /// A subscriber of a topic.
 pub(super) struct Subscription {
-    states: watch::Receiver<TopicState>,
-    has_sent: bool,
+    messages: watch::Receiver<Option<Result<EncodedMessage, Refusal>>>,
     /// Keeps the topic alive.
     _topic: Arc<Topic>,
 }
@@ -263,19 +275,11 @@ impl Subscription {
     /// No entry matches any more, or the agent is stopping.
     pub(super) async fn next(&mut self) -> Result<EncodedMessage, Status> {
         loop {
-            if self.states.changed().await.is_err() {
+            if self.messages.changed().await.is_err() {
                 return Err(Status::unavailable("the agent is stopping"));
             }
-            match &*self.states.borrow_and_update() {
-                TopicState::Refused(refusal) => return Err(refusal.clone().into()),
-                TopicState::Message {
-                    message,
-                    is_complete,
-                } if *is_complete || self.has_sent => {
-                    self.has_sent = true;
-                    return Ok(message.clone());
-                }
-                _ => {}
+            if let Some(message) = self.messages.borrow_and_update().clone() {
+                return Ok(message?);
             }
         }
     }
@@ -287,7 +291,41 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
+    use crate::snapshot::Snapshot;
     use crate::workload::testing::{Host, selectors};
+
+    fn topics(published: &watch::Sender<Option<Arc<Snapshot>>>) -> Topics {
+        Topics::new(TopicSources {
+            latest: LatestIndex::of(published.subscribe()),
+            demand: Demand::default(),
+            wit_svids: WitSvids::default(),
+            attestors: Arc::new(Attestors::new(Vec::new())),
+            allow_unauthenticated_verifiers: false,
+        })
+    }
+
+    #[tokio::test]
+    async fn update_to_the_name_of_a_user_replaces_the_svid_without_a_gap() {
+        let host = Host::default()
+            .entry("a", &["unix:uid:0"], "")
+            .entry("b", &["unix:uid:0"], "");
+        let published = watch::Sender::new(Some(host.snapshot()));
+        let topics = topics(&published);
+        let mut attestation = Attestation::from(selectors(&["unix:uid:0"]));
+        attestation.missing.push("unix:user");
+        let stream = topics.subscribe(StreamKind::X509Svids, attestation);
+        let mut stream = stream.expect("has an identity");
+        let first: X509svidResponse = stream.next().await.expect("a message").decode();
+
+        published.send_replace(Some(host.entry("a", &["unix:user:root"], "").snapshot()));
+        let replaced = async {
+            let next: X509svidResponse = stream.next().await.expect("a message").decode();
+            assert_eq!(next.svids[0].spiffe_id, "spiffe://example.org/a");
+            assert_ne!(next.svids[0], first.svids[0]);
+            assert_eq!(next.svids[1], first.svids[1]);
+        };
+        while_running(&topics, replaced).await;
+    }
 
     #[tokio::test]
     async fn update_encodes_once_and_wakes_only_affected_subscribers() {
@@ -295,13 +333,9 @@ mod tests {
             .entry("a", &["unix:uid:1"], "")
             .entry("b", &["unix:uid:2"], "");
         let published = watch::Sender::new(Some(host.snapshot()));
-        let topics = Topics::new(
-            LatestIndex::of(published.subscribe()),
-            Demand::default(),
-            WitSvids::default(),
-            false,
-        );
-        let subscribe = |uid: &str| topics.subscribe(StreamKind::X509Svids, selectors(&[uid]));
+        let topics = topics(&published);
+        let subscribe =
+            |uid: &str| topics.subscribe(StreamKind::X509Svids, selectors(&[uid]).into());
         let mut first = subscribe("unix:uid:1").expect("has an identity");
         let mut second = subscribe("unix:uid:1").expect("has an identity");
         let mut other = subscribe("unix:uid:2").expect("has an identity");
@@ -319,7 +353,11 @@ mod tests {
         while_running(&topics, updates).await;
         drop((first, second, other));
         subscribe("unix:uid:1").expect("has an identity");
-        assert_eq!(topics.all().len(), 1, "who nobody listens to is forgotten");
+        assert_eq!(
+            lock(&topics.all).len(),
+            1,
+            "who nobody listens to is forgotten"
+        );
     }
 
     /// Updates the topics while `updates` runs.
@@ -334,13 +372,9 @@ mod tests {
     async fn renewal_reaches_subscribers_while_a_new_entry_is_unsigned() {
         let host = Host::default().entry("a", &["unix:uid:1"], "");
         let published = watch::Sender::new(Some(host.snapshot()));
-        let topics = Topics::new(
-            LatestIndex::of(published.subscribe()),
-            Demand::default(),
-            WitSvids::default(),
-            false,
-        );
-        let subscribe = || topics.subscribe(StreamKind::X509Svids, selectors(&["unix:uid:1"]));
+        let topics = topics(&published);
+        let subscribe =
+            || topics.subscribe(StreamKind::X509Svids, selectors(&["unix:uid:1"]).into());
         let mut early = subscribe().expect("has an identity");
         let first = early.next().await.expect("a message");
 
@@ -366,15 +400,11 @@ mod tests {
         let host = Host::default()
             .entry("a", &["unix:uid:1"], "")
             .entry("b", &["unix:uid:1"], "")
-            .expired("a");
+            .expired("b");
         let published = watch::Sender::new(Some(host.snapshot()));
-        let topics = Topics::new(
-            LatestIndex::of(published.subscribe()),
-            Demand::default(),
-            WitSvids::default(),
-            false,
-        );
-        let subscribe = || topics.subscribe(StreamKind::X509Svids, selectors(&["unix:uid:1"]));
+        let topics = topics(&published);
+        let subscribe =
+            || topics.subscribe(StreamKind::X509Svids, selectors(&["unix:uid:1"]).into());
         let mut waiting = subscribe().expect("has an identity");
         let early = waiting.next().now_or_never();
         assert!(early.is_none(), "a new SVID may come soon");
@@ -391,26 +421,21 @@ mod tests {
             () = topics.run() => unreachable!("the publisher is there"),
             updates = updates => updates,
         };
-        assert_eq!(updates, ["spiffe://example.org/b"]);
+        assert_eq!(updates, ["spiffe://example.org/a"]);
         let late = subscribe().expect("has an identity").next().await;
-        assert_eq!(ids(late.expect("a message")), ["spiffe://example.org/b"]);
+        assert_eq!(ids(late.expect("a message")), ["spiffe://example.org/a"]);
     }
 
     #[tokio::test]
     async fn subscribe_after_an_svid_expired_waits_for_a_new_one() {
         let host = Host::default().entry("a", &["unix:uid:1"], "");
         let published = watch::Sender::new(Some(host.snapshot()));
-        let topics = Topics::new(
-            LatestIndex::of(published.subscribe()),
-            Demand::default(),
-            WitSvids::default(),
-            false,
-        );
-        let subscribe = || topics.subscribe(StreamKind::X509Svids, selectors(&["unix:uid:1"]));
+        let topics = topics(&published);
+        let subscribe =
+            || topics.subscribe(StreamKind::X509Svids, selectors(&["unix:uid:1"]).into());
         let mut early = subscribe().expect("has an identity");
         early.next().await.expect("a message");
         published.send_replace(Some(host.expired("a").snapshot()));
-        early._topic.topic_demand().complete_until = 0;
         let mut late = subscribe().expect("has an identity");
         assert!(
             late.next().now_or_never().is_none(),

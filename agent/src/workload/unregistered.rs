@@ -51,11 +51,17 @@ impl UnregisteredLog {
     /// Logs SPIRE's message for a caller without an identity, unless it was logged recently.
     pub(super) fn log(&self, method: &str, workload: &Workload) {
         let mut period = self.period.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(suppressed) = period.admit(&workload.selectors, self.since.elapsed()) else {
+        let Some(suppressed) = period.admit(&workload.attestation.selectors, self.since.elapsed())
+        else {
             return;
         };
         drop(period);
-        let selectors: Vec<_> = workload.selectors.iter().map(without_secrets).collect();
+        let selectors: Vec<_> = workload
+            .attestation
+            .selectors
+            .iter()
+            .map(without_secrets)
+            .collect();
         let selectors = selectors.join(",");
         let selectors: String = selectors.chars().take(SELECTORS_SHOWN_MAX).collect();
         tracing::error!(

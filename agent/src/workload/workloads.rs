@@ -1,7 +1,10 @@
 //! What all services need to serve a workload: attestation, its identities, streams and JWT-SVIDs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
+use chancery_base::environment::{self, Stopwatch};
 use chancery_identity::id::SpiffeId;
 use chancery_identity::jwt_svid::AUDIENCES_MAX;
 use chancery_identity::selector::SelectorSet;
@@ -10,22 +13,23 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::Settings;
-use super::attest::{Attestors, Caller};
+use super::attest::{Attestation, Attestors, Caller};
 use super::connection_slots::ConnectionSlot;
 use super::connections::Connection;
 use super::grpc;
 use super::index::{IdentityIndex, LatestIndex};
 use super::jwt_svids::{JwtSvid, JwtSvids};
+use super::lineup::{comes_first, undecided};
 use super::messages::{Refusal, StreamKind};
 use super::rate_limiter::RateLimiter;
-use super::topics::Topics;
+use super::topics::{ATTEST_PAUSE, ATTEST_PAUSE_MAX, TopicSources, Topics};
 use super::unregistered::UnregisteredLog;
 use super::wit::{WitRenewer, WitSvids};
 use crate::entry::Entry;
 use crate::locks::Locks;
 use crate::refusals::is_definite;
 use crate::revocations::Revocations;
-use crate::snapshot::{Demand, Snapshots};
+use crate::snapshot::{Demand, Identity, Snapshots};
 
 /// Largest audience of a JWT-SVID, all values together. The servers have the same limit.
 const AUDIENCE_BYTES_MAX: usize = 16 << 10;
@@ -33,13 +37,16 @@ const AUDIENCE_BYTES_MAX: usize = 16 << 10;
 /// How often a call for JWT-SVIDs starts again, because its entries or keys changed while it waited.
 const JWT_RETRIES_MAX: usize = 2;
 
+/// How long a call for one response waits for missing selectors.
+const ATTEST_WAIT: Duration = Duration::from_secs(30);
+
 const SECURITY_HEADER: &str = "workload.spiffe.io";
 
 /// Shared by the Workload API, SDS, the Delegated Identity API and the Broker API.
 pub(crate) struct Workloads {
     pub(super) latest: LatestIndex,
     pub(super) topics: Topics,
-    pub(super) attestors: Attestors,
+    pub(super) attestors: Arc<Attestors>,
     pub(super) rate_limiter: RateLimiter,
     pub(super) unregistered: UnregisteredLog,
     pub(super) settings: Settings,
@@ -69,7 +76,7 @@ pub(super) struct Sources {
 pub(super) struct Workload {
     pub(super) caller: Arc<Caller>,
     pub(super) slot: Arc<ConnectionSlot>,
-    pub(super) selectors: SelectorSet,
+    pub(super) attestation: Attestation,
 }
 
 impl Workload {
@@ -132,17 +139,18 @@ impl Workloads {
         settings: Settings,
     ) -> Arc<Self> {
         let latest = LatestIndex::of(snapshots);
-        let allow_unauthenticated = settings.allow_unauthenticated_verifiers;
         let wit_svids = WitSvids::default();
+        let attestors = Arc::new(Attestors::new(settings.attestors.clone()));
         Arc::new(Self {
-            topics: Topics::new(
-                latest.clone(),
+            topics: Topics::new(TopicSources {
+                latest: latest.clone(),
                 demand,
-                wit_svids.clone(),
-                allow_unauthenticated,
-            ),
+                wit_svids: wit_svids.clone(),
+                attestors: Arc::clone(&attestors),
+                allow_unauthenticated_verifiers: settings.allow_unauthenticated_verifiers,
+            }),
             latest,
-            attestors: Attestors::new(settings.attestors.clone()),
+            attestors,
             rate_limiter: RateLimiter::new(),
             unregistered: UnregisteredLog::new(),
             settings,
@@ -186,11 +194,15 @@ impl Workloads {
         let connection = request.get::<Connection>().cloned();
         let Connection { caller, slot } = connection.ok_or_else(attestation_failed)?;
         let caller = caller.ok_or_else(attestation_failed)?;
-        match self.attestors.attest(&caller).await {
-            Ok(selectors) => Ok(Workload {
+        let needed = |known: &Attestation| {
+            let index = self.latest.get();
+            index.map_or_else(Vec::new, |index| index.by_source.needed(known))
+        };
+        match self.attestors.attest(&caller, needed).await {
+            Ok(attestation) => Ok(Workload {
                 caller,
                 slot,
-                selectors,
+                attestation,
             }),
             Err(error) => {
                 tracing::warn!(%error, "workload attestation failed");
@@ -204,16 +216,58 @@ impl Workloads {
         latest.ok_or_else(|| Status::unavailable("the agent has not synced yet"))
     }
 
-    /// Streams the current message for these selectors and each later one. `check` runs before each
+    /// The selectors for one response about `spiffe_id`, or about all identities if that is empty. Waits
+    /// while missing selectors decide which identity is the first.
+    pub(super) async fn settled_selectors(
+        &self,
+        kind: &StreamKind,
+        mut attestation: Attestation,
+        spiffe_id: &str,
+    ) -> Result<SelectorSet, Status> {
+        let is_requested = |i: &&Identity| spiffe_id.is_empty() || i.entry.spiffe_id == spiffe_id;
+        let began = Stopwatch::start();
+        let mut backoff = Backoff::new(ATTEST_PAUSE, ATTEST_PAUSE_MAX);
+        loop {
+            let index = self.index()?;
+            let undecided = undecided(kind, &index, &attestation).filter(is_requested);
+            let undecided: Vec<_> = undecided.collect();
+            let mut known = kind.identities(&index, &attestation.selectors);
+            known.retain(is_requested);
+            if !comes_first(&undecided, &known) {
+                return Ok(attestation.selectors);
+            }
+            if began.elapsed() >= ATTEST_WAIT {
+                return Err(attestation_failed());
+            }
+            tokio::time::sleep(backoff.next(environment::fraction())).await;
+            let needed = index.by_source.needed(&attestation);
+            self.attestors.complete(&mut attestation, &needed).await;
+        }
+    }
+
+    /// Returns `refusal`, or an error that callers retry if missing selectors may give the workload
+    /// further identities.
+    pub(super) fn refuse(&self, workload: &Workload, refusal: impl Into<Status>) -> Status {
+        let is_undecided = |index: Arc<IdentityIndex>| {
+            let mut undecided = index.by_source.undecided(&workload.attestation);
+            undecided.next().is_some()
+        };
+        match self.latest.get().is_some_and(is_undecided) {
+            true => attestation_failed(),
+            false => refusal.into(),
+        }
+    }
+
+    /// Streams the current message for a workload and each later one. `check` runs before each
     /// message; its error ends the stream.
     pub(super) fn stream<F: Future<Output = Result<(), Status>> + Send + 'static>(
         &self,
         kind: StreamKind,
-        selectors: SelectorSet,
+        attestation: Attestation,
         slot: &Arc<ConnectionSlot>,
         check: impl Fn() -> F + Send + 'static,
     ) -> Result<http::Response<Body>, Status> {
-        let subscription = self.topics.subscribe(kind, selectors)?;
+        let subscription = self.topics.subscribe(kind, attestation)?;
         // A connection with a stream is never evicted.
         let state = (subscription, check, slot.open_stream());
         let messages = stream::unfold(state, |(mut subscription, check, guard)| async move {
@@ -229,9 +283,11 @@ impl Workloads {
     pub(super) async fn jwt_svids(
         &self,
         kind: StreamKind,
-        selectors: &SelectorSet,
+        attestation: &Attestation,
         request: JwtRequest,
     ) -> Result<Vec<(Arc<Entry>, JwtSvid)>, Status> {
+        let selectors = self.settled_selectors(&kind, attestation.clone(), &request.spiffe_id);
+        let selectors = &selectors.await?;
         let entries_in = |index: &IdentityIndex| -> Vec<Arc<Entry>> {
             let identities = kind.identities(index, selectors).into_iter();
             identities

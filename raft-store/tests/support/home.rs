@@ -9,8 +9,8 @@ use chancery_raft_store::high_water::{HighWater, Owner};
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::log::LogStore;
 use chancery_raft_store::snapshot::Snapshots;
-use chancery_raft_store::store::Store;
 use chancery_raft_store::store::rocks::RocksStore;
+use chancery_raft_store::store::{Column, Store};
 use chancery_raft_store::types::LogEntry;
 use chancery_raft_store::{Command, Registry, StateMachine};
 use openraft::RaftLogReader;
@@ -132,6 +132,11 @@ impl Home {
         machine
             .check_covers(log.durable().purged)
             .map_err(|e| broken(&e))?;
+        // A server reads all rows after each start, and exits if one is damaged.
+        for column in Column::ALL {
+            let rows = store.scan(column, &[], None, usize::MAX);
+            rows.map_err(|e| broken(&e))?;
+        }
         Ok(Self {
             store,
             log,

@@ -23,8 +23,8 @@ use tonic::transport::Channel;
 const WORKLOADS: usize = 50;
 /// Connections that stream all X.509-SVIDs.
 const WATCHING: usize = 5;
-/// TTL of an X.509-SVID in seconds: it is renewed after eight to ten.
-const X509_TTL: i32 = 20;
+/// TTL of an X.509-SVID in seconds: it is renewed after 12 to 15.
+const X509_TTL: i32 = 30;
 /// TTL of a JWT-SVID in seconds: it is renewed after five.
 const JWT_TTL: i32 = 10;
 /// Shortest downtime of a killed node.
@@ -192,7 +192,7 @@ async fn kill_in_turn(mut cluster: Cluster, host: Host) -> anyhow::Result<()> {
     });
 
     // At least two lifetimes of an X.509-SVID.
-    let span = Duration::from_secs(count(40, 600).try_into()?);
+    let span = Duration::from_secs(count(60, 600).try_into()?);
     let (began, mut kills) = (Instant::now(), 0);
     let ids: Vec<String> = cluster.nodes().iter().map(|node| node.id.clone()).collect();
     while began.elapsed() < span {

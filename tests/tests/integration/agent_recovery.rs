@@ -163,7 +163,7 @@ async fn agents_after_loss_of_all_ca_keys_reconnect_with_new_bundle() -> anyhow:
     let dir = tempfile::tempdir()?;
     let running = Bundled::start(&cluster, dir.path(), "running").await?;
     let mut stopped = Bundled::start(&cluster, dir.path(), "stopped").await?;
-    stopped.host.kill()?;
+    stopped.host.power_off()?;
     cluster.restart("all", &[])?;
 
     // The running agent loses its connection; the stopped one fails to start.

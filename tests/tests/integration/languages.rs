@@ -2,6 +2,7 @@
 //! workloads trust each other, and still do after all authorities were replaced.
 
 mod commands;
+mod restarts;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

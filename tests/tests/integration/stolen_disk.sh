@@ -150,6 +150,7 @@ department_server() {
     eventually prints '^4 attested' at 1 agent count
     agent_ids >known
     eventually is_trusted_signer 2 stolen
+    eventually validate web-1 "$(<stolen/token)"
     stop 2
     cp -a 2 disk
 
@@ -164,7 +165,6 @@ department_server() {
     cp -a 2 disk
     server_stays_out
     accepted stolen/svid.pem
-    validate web-1 "$(<stolen/token)"
 
     follow a-stolen-host "$section" 's|shop/3|shop/1 -confirmServer 2 -confirmServer 3 -force -wait 1s|'
     is_untrusted stolen/svid.pem

@@ -21,6 +21,8 @@ use crate::manager::AgentError;
 
 /// Longest pause between the attempts of a starting agent.
 const START_PAUSE_MAX: Duration = Duration::from_secs(15);
+/// How long a starting agent that has SVIDs to serve waits for its return.
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for reading the window, which delays the agent's renewal.
 const WINDOW_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -61,6 +63,19 @@ impl Agent {
             self.pause(&mut backoff).await;
         }
         Ok(())
+    }
+
+    /// Tries once to replace the expired SVID. Only in this way can the agent learn that its host was locked
+    /// or evicted, because servers refuse that SVID in the handshake.
+    pub(super) async fn is_return_refused(&self) -> bool {
+        let attempt = Box::pin(self.renew(Need::Return));
+        match tokio::time::timeout(FIRST_ANSWER_TIMEOUT, attempt).await {
+            Ok(Err(ClusterError::ReturnRefused(_))) => true,
+            Ok(Err(ClusterError::Call(_, status))) => {
+                is_host_locked(&status) || status.code() == Code::PermissionDenied
+            }
+            _ => false,
+        }
     }
 
     /// Tries a return for an SVID that the cluster refuses before its expiry. That SVID is outdated after a restart

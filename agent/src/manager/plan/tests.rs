@@ -21,6 +21,9 @@ fn entry(id: &str, revision: i64) -> Arc<Entry> {
         store_svid: false,
         is_delegable: true,
         has_jti: false,
+        position: 0,
+        expires_at: None,
+        svid_digest: Vec::new(),
         is_prefetched: !id.starts_with("late"),
     })
 }
@@ -28,6 +31,8 @@ fn entry(id: &str, revision: i64) -> Arc<Entry> {
 fn registry(ids: &[&str]) -> Registry {
     let trust_domain = TrustDomain::parse("example.org").expect("a name");
     Registry {
+        expired: BTreeMap::new(),
+        server_time: None,
         feed_index: 1,
         skipped: BTreeMap::new(),
         entries: ids.iter().map(|id| ((*id).into(), entry(id, 1))).collect(),
@@ -53,7 +58,7 @@ fn cached(id: &str, revision: i64, renew_at: i64, expires_at: i64) -> (String, C
         entry,
         authority: Some("a1".into()),
         renew_at,
-        has_dns_names: false,
+        is_saved: false,
         spread: 0.5,
         wanted_at: renew_at,
     };
@@ -117,6 +122,24 @@ fn plan_with_a_changed_entry_signs_it_unless_it_was_refused() {
         (9, 500),
     );
     assert!(plan.sign.is_empty());
+}
+
+#[test]
+fn plan_after_an_update_signs_only_if_the_digest_differs() {
+    let with = |revision, digest: &[u8]| {
+        Arc::new(Entry {
+            svid_digest: digest.to_vec(),
+            ..Entry::clone(&entry("a", revision))
+        })
+    };
+    let (id, mut svid) = cached("a", 1, 1_500, 2_000);
+    svid.entry = with(1, b"old");
+    let cached = BTreeMap::from([(id.clone(), svid)]);
+    let mut registry = registry(&[]);
+    for (digest, signed) in [(&b"old"[..], 0), (b"new", 1), (b"", 1)] {
+        registry.entries.insert(id.clone(), with(2, digest));
+        assert_eq!(planned(&registry, &cached, &["a"], 9).0.len(), signed);
+    }
 }
 
 #[test]
@@ -185,7 +208,7 @@ fn trim_keeps_wanted_and_recently_used_svids() {
 }
 
 #[test]
-fn serves_entry_that_selects_other_processes_only_without_dns_names() {
+fn serves_no_entry_that_selects_further_processes() {
     let selecting = |selectors: &[&str]| Entry {
         selectors: selectors
             .iter()
@@ -195,8 +218,6 @@ fn serves_entry_that_selects_other_processes_only_without_dns_names() {
     };
     let (_, mut svid) = cached("a", 1, NOW + 10, NOW + 20);
     svid.entry = Arc::new(selecting(&["unix:uid:1"]));
-    assert!(svid.serves(&selecting(&["unix:uid:2"]), NOW));
-    svid.has_dns_names = true;
     assert!(!svid.serves(&selecting(&["unix:uid:2"]), NOW));
     assert!(svid.serves(&selecting(&["unix:gid:5", "unix:uid:1"]), NOW));
 }

@@ -237,10 +237,10 @@ mod tests {
     async fn attest_without_unix_attestor_refuses_a_pid_of_another_user() {
         let attestors = super::super::Attestors::new(Vec::new());
         let own = || Caller::with_pid(std::process::id().cast_signed()).expect("runs");
-        assert!(attestors.attest(&own().into()).await.is_ok());
+        assert!(attestors.attest(&own().into(), |_| vec![]).await.is_ok());
         let mut reused = own();
         reused.uid += 1;
-        let refused = attestors.attest(&reused.into()).await;
+        let refused = attestors.attest(&reused.into(), |_| vec![]).await;
         assert!(matches!(refused, Err(AttestError::Changed)));
     }
 

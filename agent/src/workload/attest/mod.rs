@@ -1,8 +1,9 @@
 //! Workload attestation: finds the selectors of the calling process.
 //!
 //! A `Caller` is the process, an `Attestor` finds some of its selectors, and `Attestors`
-//! combines them. To add an attestor, add a module and a variant of `Attestor`.
+//! combines them into an `Attestation`, which also says what is not known yet. To add an attestor, add a module and a variant of `Attestor`.
 
+mod attestation;
 mod cached;
 mod caller;
 pub mod container;
@@ -11,6 +12,7 @@ mod external;
 mod k8s;
 #[cfg(test)]
 mod layout_tests;
+mod names;
 mod proc;
 mod process;
 pub mod status;
@@ -22,14 +24,17 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use chancery_base::environment::Stopwatch;
 use chancery_conditions::catalogue::agent::WORKLOAD_ATTESTOR_FAILING;
-use chancery_identity::selector::{Selector, SelectorSet};
+use chancery_identity::selector::Selector;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use tonic::Code;
 
 use crate::telemetry;
+pub(crate) use attestation::{Attestation, source_of};
 pub(crate) use caller::Caller;
 pub(crate) use docker::{Docker, DockerSettings};
 pub(crate) use external::External;
 pub(crate) use k8s::{K8s, K8sSettings, PodSource};
+use names::Names;
 pub(crate) use systemd::{Systemd, SystemdSettings};
 pub(crate) use unix::Unix;
 
@@ -69,6 +74,25 @@ pub(crate) enum AttestError {
     Systemd(#[from] systemd::SystemdError),
     #[error("{}", .0.message())]
     External(tonic::Status),
+}
+
+impl AttestError {
+    /// Whether the attestor has no answer now, so that the process may have its selectors.
+    fn is_temporary(&self) -> bool {
+        use {docker::DockerError, k8s::K8sError, systemd::SystemdError};
+        match self {
+            Self::Docker(error) => matches!(error, DockerError::Engine { .. }),
+            Self::K8s(error) => !matches!(error, K8sError::Cgroups(_) | K8sError::Ephemeral(_)),
+            Self::Systemd(SystemdError::Call(_, error)) => {
+                !matches!(&**error, zbus::Error::MethodError(name, ..) if name.starts_with("org.freedesktop.systemd1."))
+            }
+            Self::Systemd(_) => true,
+            Self::External(status) => {
+                matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded)
+            }
+            _ => false,
+        }
+    }
 }
 
 impl From<tonic::Status> for AttestError {
@@ -157,6 +181,7 @@ impl BlockingThreads {
 pub(super) struct Attestors {
     all: Vec<Attestor>,
     threads: BlockingThreads,
+    names: Names,
 }
 
 impl Attestors {
@@ -164,6 +189,7 @@ impl Attestors {
         Self {
             all,
             threads: BlockingThreads::new(),
+            names: Names::new(),
         }
     }
 
@@ -183,68 +209,146 @@ impl Attestors {
         })
     }
 
-    /// Attests the process that a delegate or broker names.
+    /// Attests the process with this ID, and looks up all names.
     ///
     /// # Errors
     /// As [`Self::attest`]; [`AttestError::Ended`] also if there is no such process.
     pub(super) async fn attest_pid(
         &self,
         pid: i32,
-    ) -> Result<(Arc<Caller>, SelectorSet), AttestError> {
+    ) -> Result<(Arc<Caller>, Attestation), AttestError> {
         let process = Arc::new(Caller::with_pid(pid)?);
-        let selectors = self.attest(&process).await?;
-        Ok((process, selectors))
+        let attestation = self.attest(&process, |known| known.missing.clone());
+        let attestation = attestation.await?;
+        Ok((process, attestation))
     }
 
-    /// The selectors from all attestors. If only some fail, their errors are logged.
+    /// The selectors from all attestors, and the names that are `needed`. If only some attestors fail,
+    /// their errors are logged.
     ///
     /// # Errors
     /// All attestors fail, or the process is no longer the one that connected.
-    pub(super) async fn attest(&self, caller: &Arc<Caller>) -> Result<SelectorSet, AttestError> {
+    pub(super) async fn attest(
+        &self,
+        caller: &Arc<Caller>,
+        needed: impl FnOnce(&Attestation) -> Vec<&'static str>,
+    ) -> Result<Attestation, AttestError> {
         let began = Stopwatch::start();
-        let selectors = self.collect(caller).await;
-        let count = selectors.as_ref().ok().map(SelectorSet::len);
+        let attestation = self.collect(caller, needed).await;
+        let count = attestation.as_ref().ok().map(|found| found.selectors.len());
         telemetry::attestation(count, began.elapsed());
-        selectors
+        attestation
     }
 
-    async fn collect(&self, caller: &Arc<Caller>) -> Result<SelectorSet, AttestError> {
-        let mut selectors = Vec::new();
+    async fn collect(
+        &self,
+        caller: &Arc<Caller>,
+        needed: impl FnOnce(&Attestation) -> Vec<&'static str>,
+    ) -> Result<Attestation, AttestError> {
+        let mut attestation = Attestation::default();
         let mut failed = None;
         let mut has_succeeded = self.all.is_empty();
         for attestor in &self.all {
-            let began = Stopwatch::start();
-            let found = attestor.attest(caller, &self.threads).await;
-            telemetry::attestor(attestor.name(), found.is_ok(), began.elapsed());
-            match found {
+            match self.ask(attestor, caller).await {
                 Ok(found) => {
                     has_succeeded = true;
-                    selectors.extend(found);
+                    attestation.add(attestor.name(), found);
+                    if matches!(attestor, Attestor::Unix(_)) {
+                        attestation.missing.extend(names::SOURCES);
+                    }
                 }
                 Err(error @ (AttestError::Ended | AttestError::Changed)) => return Err(error),
                 Err(error) => {
                     tracing::warn!(attestor = attestor.name(), %error, "a workload attestor failed");
-                    let name = attestor.name();
-                    let cause = format!("the workload attestor {name} failed: {error}");
-                    WORKLOAD_ATTESTOR_FAILING.note(name, cause);
+                    if error.is_temporary() {
+                        attestation.missing.push(attestor.name());
+                        attestation.process = Some(Arc::clone(caller));
+                    }
                     failed = Some(error);
                 }
             }
         }
+        if let Some(error) = failed.filter(|_| !has_succeeded) {
+            caller.check_same_process()?;
+            return Err(error);
+        }
+        let needed = needed(&attestation);
+        if let Err(error) = self.add_names(&mut attestation, &needed).await {
+            tracing::warn!(pid = caller.pid(), %error, "cannot look up the names of a workload's user and groups");
+        }
         // What was read by process id belongs to the caller only if it is still alive.
         caller.check_same_process()?;
-        match failed {
-            Some(error) if !has_succeeded => Err(error),
-            _ => {
-                tracing::debug!(
-                    pid = caller.pid(),
-                    selectors = ?selectors.iter().map(without_secrets).collect::<Vec<_>>(),
-                    "PID attested to have selectors"
+        tracing::debug!(
+            pid = caller.pid(),
+            selectors = ?attestation.selectors.iter().map(without_secrets).collect::<Vec<_>>(),
+            "PID attested to have selectors"
+        );
+        Ok(attestation)
+    }
+
+    /// Asks these missing sources again. Those that still fail stay missing, under a condition.
+    pub(super) async fn complete(&self, attestation: &mut Attestation, sources: &[&'static str]) {
+        let _ = self.add_names(attestation, sources).await;
+        let Some(process) = attestation.process.clone() else {
+            return;
+        };
+        for attestor in self.all.iter().filter(|a| sources.contains(&a.name())) {
+            let found = match self.ask(attestor, &process).await {
+                Err(error) if error.is_temporary() => continue,
+                found => found.unwrap_or_default(),
+            };
+            if process.check_same_process().is_ok() {
+                tracing::info!(
+                    attestor = attestor.name(),
+                    pid = process.pid(),
+                    "a workload attestor that had failed has answered"
                 );
-                Ok(selectors.into())
+                attestation.add(attestor.name(), found);
             }
         }
     }
+
+    async fn ask(
+        &self,
+        attestor: &Attestor,
+        caller: &Arc<Caller>,
+    ) -> Result<Vec<Selector>, AttestError> {
+        let name = attestor.name();
+        let began = Stopwatch::start();
+        let found = attestor.attest(caller, &self.threads).await;
+        telemetry::attestor(name, found.is_ok(), began.elapsed());
+        match &found {
+            Ok(_) | Err(AttestError::Ended | AttestError::Changed) => {}
+            Err(error) => report_failure(name, error),
+        }
+        found
+    }
+
+    /// Looks up the names among `sources`, all at once.
+    async fn add_names(
+        &self,
+        attestation: &mut Attestation,
+        sources: &[&'static str],
+    ) -> Result<(), names::NameError> {
+        let sources = sources.iter().filter(|s| names::SOURCES.contains(s));
+        let lookups = sources
+            .clone()
+            .map(|source| self.names.look_up(source, &attestation.selectors));
+        let answers = futures::future::join_all(lookups).await;
+        let mut result = Ok(());
+        for (source, answer) in sources.zip(answers) {
+            match answer {
+                Ok(found) => attestation.add(source, found),
+                Err(error) => result = Err(error),
+            }
+        }
+        result.inspect_err(|error| report_failure("unix", error))
+    }
+}
+
+fn report_failure(attestor: &str, error: &dyn std::error::Error) {
+    let cause = format!("the workload attestor {attestor} failed: {error}");
+    WORKLOAD_ATTESTOR_FAILING.note(attestor, cause);
 }
 
 /// Reports a process that seems to run in a container which `attestor` cannot find.

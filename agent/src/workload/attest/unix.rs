@@ -1,9 +1,9 @@
 //! The `unix` attestor: user, groups and program of a process. Selectors are those of SPIRE's
-//! attestor.
+//! attestor; `names` adds the names of the user and the groups.
 
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use aws_lc_rs::digest;
 use chancery_identity::selector::Selector;
@@ -37,7 +37,7 @@ impl Unix {
         // Dropped with the call, so that the task stops when the caller gives up.
         let call = Arc::new(());
         let is_waiting = Arc::downgrade(&call);
-        // Names of users and groups may come from the network.
+        // The program may be large, or on a file system that hangs.
         let selectors = tokio::task::spawn_blocking(move || {
             let _permits = permits;
             unix.read(&caller, || match is_waiting.strong_count() {
@@ -73,21 +73,29 @@ impl Unix {
 }
 
 fn values(ids: &Ids) -> Vec<String> {
-    let mut values = vec![format!("uid:{}", ids.uid), format!("gid:{}", ids.gid)];
+    static NO_USER: LazyLock<Option<u32>> = LazyLock::new(|| unmapped_id("uid"));
+    static NO_GROUP: LazyLock<Option<u32>> = LazyLock::new(|| unmapped_id("gid"));
+    let own = [("uid", ids.uid, *NO_USER), ("gid", ids.gid, *NO_GROUP)];
     let groups = ids.groups.iter();
-    values.extend(groups.map(|gid| format!("supplementary_gid:{gid}")));
-    // A user without a name has only numeric selectors.
-    if let Ok(Some(user)) = nix::unistd::User::from_uid(ids.uid.into()) {
-        values.push(format!("user:{}", user.name));
-    }
-    let name = |gid: u32| {
-        let group = nix::unistd::Group::from_gid(gid.into());
-        group.ok().flatten().map(|group| group.name)
-    };
-    values.extend(name(ids.gid).map(|name| format!("group:{name}")));
-    let groups = ids.groups.iter().filter_map(|gid| name(*gid));
-    values.extend(groups.map(|name| format!("supplementary_group:{name}")));
-    values
+    let groups = groups.map(|gid| ("supplementary_gid", *gid, *NO_GROUP));
+    own.into_iter()
+        .chain(groups)
+        .filter(|(_, id, unmapped)| Some(*id) != *unmapped)
+        .map(|(field, id, _)| format!("{field}:{id}"))
+        .collect()
+}
+
+/// The `uid` or `gid` that the kernel shows for all those without a mapping in the agent's user
+/// namespace (user_namespaces(7)). `None` if all are mapped, as on the host.
+fn unmapped_id(kind: &str) -> Option<u32> {
+    const NOBODY: u32 = 65_534;
+    // A kernel without user namespaces has no such file.
+    let map = std::fs::read_to_string(format!("/proc/self/{kind}_map")).ok()?;
+    let count = |line: &str| line.split_whitespace().nth(2)?.parse::<u64>().ok();
+    let is_partial = map.lines().filter_map(count).sum::<u64>() < u32::MAX.into();
+    let shown = std::fs::read_to_string(format!("/proc/sys/kernel/overflow{kind}"));
+    let shown = shown.ok().and_then(|id| id.trim().parse().ok());
+    is_partial.then(|| shown.unwrap_or(NOBODY))
 }
 
 /// The hash in hexadecimal. A `limit` of 0 means the default. `check` runs before each read.

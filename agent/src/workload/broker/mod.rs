@@ -106,15 +106,16 @@ impl Methods for BrokerApi {
         // The requests of all streams have the same field.
         let request = grpc::decode::<api::SubscribeToX509svidRequest>(request).await?;
         let resolved = self.resolve(&peer, request.into_inner().reference).await?;
-        let selectors = resolved.selectors.clone();
+        let attestation = resolved.attestation.clone();
         let shared = Arc::new((resolved, Arc::clone(&self.workloads), peer.clone()));
-        self.workloads.stream(kind, selectors, &peer.slot, move || {
-            let shared = Arc::clone(&shared);
-            async move {
-                let (resolved, workloads, peer) = &*shared;
-                resolved.check(&workloads.attestors, peer).await
-            }
-        })
+        self.workloads
+            .stream(kind, attestation, &peer.slot, move || {
+                let shared = Arc::clone(&shared);
+                async move {
+                    let (resolved, workloads, peer) = &*shared;
+                    resolved.check(&workloads.attestors, peer).await
+                }
+            })
     }
 }
 
@@ -139,7 +140,7 @@ impl BrokerApi {
         let resolved = self.resolve(peer, request.reference).await?;
         let tokens = self
             .workloads
-            .jwt_svids(StreamKind::BrokerSvids, &resolved.selectors, wanted)
+            .jwt_svids(StreamKind::BrokerSvids, &resolved.attestation, wanted)
             .await?;
         let svids = tokens.into_iter().map(|(entry, token)| api::Jwtsvid {
             spiffe_id: entry.spiffe_id.clone(),

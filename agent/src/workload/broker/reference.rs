@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use tonic::{Code, Status};
 
 use super::{Peer, PodScope};
-use crate::workload::attest::{AttestError, Attestors, Caller, K8s};
+use crate::workload::attest::{AttestError, Attestation, Attestors, Caller, K8s};
 
 pub(crate) const PID_REFERENCE: &str = "type.googleapis.com/spiffe.broker.WorkloadPIDReference";
 pub(crate) const OBJECT_REFERENCE: &str =
@@ -26,7 +26,7 @@ const PODS: (&str, &str) = (CORE, "pods");
 
 /// An attested workload.
 pub(super) struct Resolved {
-    pub(super) selectors: SelectorSet,
+    pub(super) attestation: Attestation,
     target: Target,
 }
 
@@ -70,7 +70,13 @@ pub(super) async fn resolve(
             let reference = api::WorkloadPidReference::decode(value.as_slice());
             let pid = reference.map_err(|error| malformed("PID", error))?.pid;
             let resolved = process(attestors, pid).await?;
-            if let Some((api, pod)) = reviewer.zip(pod_name(&resolved.selectors)) {
+            // The pod would be found later, when access is no longer reviewed.
+            if reviewer.is_some() && resolved.attestation.missing.contains(&"k8s") {
+                return Err(Status::unavailable(
+                    "the pod of the process is not known yet",
+                ));
+            }
+            if let Some((api, pod)) = reviewer.zip(pod_name(&resolved.attestation.selectors)) {
                 review(api, peer, PODS, pod).await?;
             }
             Ok(resolved)
@@ -96,7 +102,7 @@ pub(super) async fn resolve(
             }
             .encode_to_vec();
             Ok(Resolved {
-                selectors: selectors.into(),
+                attestation: SelectorSet::from(selectors).into(),
                 target: Target::Reference(Any { type_url, value }),
             })
         }
@@ -120,7 +126,7 @@ async fn by_plugins(
     }
     let unhandled = || Status::unimplemented("no workload attestor handled reference");
     Ok(Resolved {
-        selectors: found.ok_or_else(unhandled)?.into(),
+        attestation: SelectorSet::from(found.ok_or_else(unhandled)?).into(),
         target: Target::Reference(reference),
     })
 }
@@ -144,8 +150,8 @@ async fn process(attestors: &Attestors, pid: i32) -> Result<Resolved, Status> {
         return Err(Status::invalid_argument("the PID must be positive"));
     }
     match attestors.attest_pid(pid).await {
-        Ok((process, selectors)) => Ok(Resolved {
-            selectors,
+        Ok((process, attestation)) => Ok(Resolved {
+            attestation,
             target: Target::Process(process),
         }),
         Err(AttestError::Ended) => Err(Status::not_found(format!("no process has the PID {pid}"))),

@@ -86,7 +86,7 @@ impl Methods for Sds {
         let (head, body) = request.into_parts();
         let workload = self.workloads.attest_caller(&head.extensions).await?;
         let limiter = &self.workloads.rate_limiter;
-        limiter.check(method, rate, &workload.selectors)?;
+        limiter.check(method, rate, &workload.attestation.selectors)?;
         let stream = SecretStream {
             _guard: workload.slot.open_stream(),
             sds: self,
@@ -219,13 +219,13 @@ impl SecretStream {
         }
         let names = Arc::new(names);
         let kind = StreamKind::Secrets(Arc::clone(&names));
-        let selectors = self.workload.selectors.clone();
+        let attestation = self.workload.attestation.clone();
         let workloads = &self.sds.workloads;
-        let updates = workloads.topics.subscribe(kind, selectors);
+        let updates = workloads.topics.subscribe(kind, attestation);
         if updates.is_err()
             && workloads
                 .index()?
-                .all_matching(&self.workload.selectors)
+                .all_matching(&self.workload.attestation.selectors)
                 .is_empty()
         {
             workloads.unregistered.log("StreamSecrets", &self.workload);

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use chancery_api::envoy::config::core::v3::{DataSource, TypedExtensionConfig};
 use chancery_api::envoy::extensions::transport_sockets::tls::v3 as tls;
 use chancery_api::envoy::service::discovery::v3::DiscoveryResponse;
-use chancery_base::environment;
 use chancery_client::credentials::Svid;
 use chancery_identity::bundle::Bundle;
 use prost::Message as _;
@@ -55,7 +54,7 @@ impl SecretNames {
         named.map(|(_, identity)| identity).collect()
     }
 
-    /// A `DiscoveryResponse` with only the resources. SVIDs that are missing or expired, and trust
+    /// A `DiscoveryResponse` with only the resources. Identities without an SVID, and trust
     /// domains without root certificates, are left out; `None` if no secret remains.
     ///
     /// # Errors
@@ -84,11 +83,15 @@ impl SecretNames {
                 format!("workload is not authorized for the requested identities [{unknown}]");
             return Err(Refusal(Code::InvalidArgument, message));
         }
-        let now = environment::now();
         for (name, identity) in named {
-            secrets.extend(identity.valid_svid(now).map(|svid| certificate(name, svid)));
+            secrets.extend(identity.svid.as_deref().map(|svid| certificate(name, svid)));
         }
         Ok((!secrets.is_empty()).then(|| encode(secrets)))
+    }
+
+    /// Whether the first identity is requested as such.
+    pub(in crate::workload) fn has_default(&self) -> bool {
+        self.names.contains(&self.settings.default_svid_name)
     }
 
     fn has(&self, spiffe_id: &str) -> bool {

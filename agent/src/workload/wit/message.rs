@@ -3,6 +3,7 @@
 use chancery_api::workload as api;
 use chancery_base::environment;
 use chancery_identity::bundle::Bundle;
+use tonic::Code;
 use zeroize::Zeroize as _;
 
 use super::cache::{Lookup, WitSvids};
@@ -18,8 +19,8 @@ pub(in crate::workload) struct WitMessage {
     pub(in crate::workload) complete_until: Option<i64>,
 }
 
-/// The message for a workload with these identities. Those without a valid WIT-SVID are left out.
-/// It is an error if the requests for all of them failed.
+/// The message for a workload with these identities. Those without a valid WIT-SVID are left out,
+/// but the first only if a server has refused it. It is an error if the requests for all of them failed.
 pub(in crate::workload) fn message(
     cache: &WitSvids,
     identities: &[&Identity],
@@ -28,6 +29,7 @@ pub(in crate::workload) fn message(
     let now = environment::now();
     let mut response = api::WitsvidResponse::default();
     let (mut complete_until, mut failure) = (Some(i64::MAX), None);
+    let mut has_first = true;
     for Identity { entry, .. } in identities {
         match cache.get(entry, bundle, now) {
             Lookup::Valid(svid) => {
@@ -39,11 +41,21 @@ pub(in crate::workload) fn message(
                     hint: entry.hint.clone(),
                 });
             }
+            // The next identity must not become the first.
+            Lookup::Pending if response.svids.is_empty() => has_first = false,
+            Lookup::Failed(refusal)
+                if response.svids.is_empty() && refusal.0 == Code::Unavailable =>
+            {
+                failure = Some(refusal);
+                break;
+            }
             Lookup::Pending => complete_until = None,
             Lookup::Failed(refusal) => failure = Some(refusal),
         }
     }
+    let complete_until = complete_until.filter(|_| has_first);
     let message = match (response.svids.is_empty(), complete_until) {
+        _ if !has_first => Ok(None),
         (false, _) => Ok(Some(EncodedMessage::new(&response))),
         (true, None) => Ok(None),
         (true, Some(_)) => Err(failure.unwrap_or_else(Refusal::no_identity)),

@@ -13,7 +13,7 @@ use chancery_identity::jws::Unverified;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
-use crate::acceptance::Requester;
+use crate::acceptance::{Requester, host_ahead};
 use crate::clock::is_before_arrival;
 use crate::entry::Entry;
 use crate::refusals;
@@ -23,7 +23,7 @@ use crate::telemetry::{self, ServerCall};
 pub(in crate::workload) struct WitSvid {
     pub(in crate::workload) token: String,
     pub(in crate::workload) key: WitKey,
-    /// Unix seconds.
+    /// Unix seconds; later than the token says if the host's clock is ahead.
     pub(in crate::workload) expires_at: i64,
     /// `key` as a JSON Web Key.
     pub(super) jwk: Zeroizing<String>,
@@ -76,11 +76,11 @@ impl WitSvid {
             && self.authority(bundle).is_some()
     }
 
-    /// Whether it must be replaced. Every change of an entry, such as its TTL, is a new revision.
+    /// Whether it must be replaced.
     pub(super) fn is_due(&self, entry: &Entry, bundle: &Bundle, now: i64) -> bool {
         self.by_age(now) >= self.renew_at
             || is_before_arrival(environment::now(), self.host_time)
-            || self.entry.revision != entry.revision
+            || !entry.has_same_svids(&self.entry)
             || !self.is_valid(entry, bundle, now)
             || self.authority(bundle).is_some_and(JwtAuthority::is_tainted)
     }
@@ -138,7 +138,8 @@ pub(super) async fn request(
     let results = response?.into_iter().zip(entries).zip(keys);
     let signed = results.map(|((result, entry), key)| {
         let (token, lifetime) = result?;
-        WitSvid::new(token, lifetime.end, entry, key, now.max(lifetime.start))
+        let expires_at = lifetime.end.saturating_add(host_ahead(&lifetime, now));
+        WitSvid::new(token, expires_at, entry, key, now.max(lifetime.start))
     });
     Ok(signed.collect())
 }

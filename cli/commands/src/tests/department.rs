@@ -110,7 +110,7 @@ fn department_invalid_flags_fail_without_a_server() {
             "department enrol a -write /nonexistent/a.json",
             "cannot write",
         ),
-        ("department enroll a -write /", "not a regular file"),
+        ("department enroll a -write /", "cannot write /"),
         (
             "entry create -node -spiffeID spiffe://a/b -selector a:b -federatesWithEstate",
             "can not federate",

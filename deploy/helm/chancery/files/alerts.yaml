@@ -294,7 +294,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A server cannot write or read its earlier SVIDs. A host that was offline while the root CA changed needs one of them to verify this server, so it may be unable to connect again."
-          description: "Check the free space and the permissions of the server's data directory. If the named file is damaged, delete it."
+          description: "Check the free space and the permissions of the server's data directory."
           runbook_url: docs/guides/agent/return.md#if-a-host-misses-a-root
       - alert: ChanceryIntermediateRenewalFailing
         expr: max by (job) (chancery_condition{name="intermediate_renewal_failing"}) == 1
@@ -1117,9 +1117,17 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A port or socket has reached its limit of connections, or cannot accept any."
-          description: "Raise the limit, or look for a client that does not close its connections."
+          summary: "A port or socket has reached its limit of connections or of open calls, or cannot accept any."
+          description: "Raise the limit, or look for a client that does not close its connections or streams."
           runbook_url: docs/reference/pacing.md#refused-calls
+      - alert: ChancerySocketLost
+        expr: max by (job) (chancery_condition{name="socket_lost"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The file of a Unix socket was deleted or replaced, and cannot be created again. New clients cannot connect."
+          description: "Correct the permissions of the socket's folder, or stop the other program that uses its path. The socket is then created again."
+          runbook_url: docs/reference/installation.md#if-a-socket-is-deleted
       - alert: ChanceryServerNameUnresolved
         expr: max by (job) (chancery_condition{name="server_name_unresolved"}) == 1
         for: 5m
@@ -1249,6 +1257,14 @@ groups:
           summary: "The agent cannot read or write its list of locks or of revocations. After a restart without a quorum it would accept locked or revoked SPIFFE IDs."
           description: "Check the disk of `data_dir`, its free space and its permissions."
           runbook_url: docs/reference/locks.md#verifiers
+      - alert: ChanceryAgentSvidsNotCached
+        expr: chancery_agent_condition{name="svids_not_cached"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The agent cannot keep its SVIDs in a file in memory. After a restart it would serve nothing until a server answers."
+          description: "Set `cache.directory` to a folder on a tmpfs that has free space, and that no workload mounts."
+          runbook_url: docs/reference/agent.md#restarts
       - alert: ChanceryAgentStateNotSaved
         expr: chancery_agent_condition{name="state_not_saved"} == 1
         for: 5m
@@ -1273,6 +1289,22 @@ groups:
           summary: "A workload attestor fails, so workloads may lack identities."
           description: "Check the kubelet, container engine or plugin that the cause names."
           runbook_url: docs/reference/agent.md#workload-attestation
+      - alert: ChanceryAgentCallersInvisible
+        expr: chancery_agent_condition{name="callers_invisible"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The agent cannot see the processes that call it, so they get no identity."
+          description: "Run the agent in the host's PID namespace: `hostPID: true`, or `--pid=host`. If `/proc` has `hidepid`, mount it with `gid=` and a group of the agent."
+          runbook_url: docs/reference/agent.md#readiness
+      - alert: ChanceryAgentSettingNotApplied
+        expr: chancery_agent_condition{name="setting_not_applied"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The configuration has a node attestor, but the agent continues with the identity that it got in another way."
+          description: "Remove the attestor from the configuration. To attest as a new host instead, run `chancery-agent set-aside -yes`, and set the host up again."
+          runbook_url: docs/reference/agent.md#a-new-node-attestor
       - alert: ChanceryAgentSvidStoreFailing
         expr: chancery_agent_condition{name="svid_store_failing"} == 1
         for: 5m
@@ -1342,9 +1374,17 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A port or socket has reached its limit of connections, or cannot accept any."
-          description: "Raise the limit, or look for a client that does not close its connections."
+          summary: "A port or socket has reached its limit of connections or of open calls, or cannot accept any."
+          description: "Raise the limit, or look for a client that does not close its connections or streams."
           runbook_url: docs/reference/pacing.md#refused-calls
+      - alert: ChanceryAgentSocketLost
+        expr: chancery_agent_condition{name="socket_lost"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The file of a Unix socket was deleted or replaced, and cannot be created again. New clients cannot connect."
+          description: "Correct the permissions of the socket's folder, or stop the other program that uses its path. The socket is then created again."
+          runbook_url: docs/reference/installation.md#if-a-socket-is-deleted
       - alert: ChanceryAgentServerNameUnresolved
         expr: chancery_agent_condition{name="server_name_unresolved"} == 1
         for: 5m

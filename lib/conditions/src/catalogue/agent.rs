@@ -44,6 +44,10 @@ kinds! {
         meaning: "The agent cannot read or write its list of locks or of revocations. After a restart without a quorum it would accept locked or revoked SPIFFE IDs.",
         remedy: "Check the disk of `data_dir`, its free space and its permissions.",
         runbook: "reference/locks.md#verifiers";
+    SVIDS_NOT_CACHED: "svids_not_cached", Warning,
+        meaning: "The agent cannot keep its SVIDs in a file in memory. After a restart it would serve nothing until a server answers.",
+        remedy: "Set `cache.directory` to a folder on a tmpfs that has free space, and that no workload mounts.",
+        runbook: "reference/agent.md#restarts";
     STATE_NOT_SAVED: "state_not_saved", Warning,
         meaning: "The agent cannot write its state, so it keeps its last saved key. After a restart it may need a new join token, unless returns are allowed.",
         remedy: "Check the disk of `data_dir`, its free space and its permissions.",
@@ -58,6 +62,16 @@ kinds! {
         meaning: "A workload attestor fails, so workloads may lack identities.",
         remedy: "Check the kubelet, container engine or plugin that the cause names.",
         runbook: "reference/agent.md#workload-attestation";
+
+    CALLERS_INVISIBLE: "callers_invisible", Critical,
+        meaning: "The agent cannot see the processes that call it, so they get no identity.",
+        remedy: "Run the agent in the host's PID namespace: `hostPID: true`, or `--pid=host`. If `/proc` has `hidepid`, mount it with `gid=` and a group of the agent.",
+        runbook: "reference/agent.md#readiness";
+
+    SETTING_NOT_APPLIED: "setting_not_applied", Warning,
+        meaning: "The configuration has a node attestor, but the agent continues with the identity that it got in another way.",
+        remedy: "Remove the attestor from the configuration. To attest as a new host instead, run `chancery-agent set-aside -yes`, and set the host up again.",
+        runbook: "reference/agent.md#a-new-node-attestor";
 
     SVID_STORE_FAILING: "svid_store_failing", Warning,
         meaning: "SVIDs cannot be written to an SVID store, or the store is not configured.",

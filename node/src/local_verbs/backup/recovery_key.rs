@@ -1,7 +1,6 @@
 //! Creates the recovery key, gives it to the user, and reads it back.
 
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -14,6 +13,7 @@ use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{Member, StatusRequest};
 use chancery_backup::{Folder, RecoveryKey, WriterKey};
 use chancery_base::environment::Stopwatch;
+use chancery_base::output::{self, Existing};
 use chancery_base::package;
 use chancery_base::process::keep_memory_off_disk;
 use chancery_base::secret_file::SecretFile;
@@ -106,7 +106,8 @@ fn create_without_cluster(
         writer_file.display()
     );
     ensure!(verb.file.is_some() || host.stdout_is_terminal, NO_TERMINAL);
-    let key = match verb.file.as_ref().filter(|file| file.exists()) {
+    let has_key = |file: &&PathBuf| file.exists() && !chancery_cli::is_stdout(file);
+    let key = match verb.file.as_ref().filter(has_key) {
         Some(file) => read(Some(file))?,
         None => {
             let key = RecoveryKey::generate();
@@ -118,8 +119,7 @@ fn create_without_cluster(
     let bytes = key
         .writer_key("", host.now_unix_s.unsigned_abs())
         .to_bytes();
-    let written = chancery_base::NewFile::beside(writer_file, 0o600)
-        .and_then(|file| file.finish(&bytes, writer_file));
+    let written = output::write(writer_file, &bytes, 0o600, Existing::Refuse);
     written.with_context(|| format!("cannot write {}", writer_file.display()))?;
     let text = format!(
         "The key in {} writes backups for the recovery key {}, but cannot read them. Give it only to the servers.\n",
@@ -177,32 +177,26 @@ pub(in crate::local_verbs) fn deliver(
     stdout: &mut dyn Write,
 ) -> anyhow::Result<Zeroizing<String>> {
     let id = key.id();
-    let write_to = |out: &mut dyn Write| {
-        writeln!(out, "# Chancery recovery key {id}\n{}", *key.to_text())?;
-        out.flush()
-    };
+    let text = Zeroizing::new(format!(
+        "# Chancery recovery key {id}\n{}\n",
+        *key.to_text()
+    ));
     let what = match file {
         Some(path) if chancery_cli::is_stdout(path) => {
-            write_to(stdout).context("cannot write the key to standard output")?;
+            stdout
+                .write_all(text.as_bytes())
+                .and_then(|()| stdout.flush())
+                .context("cannot write the key to standard output")?;
             format!("Wrote the recovery key {id} to standard output.")
         }
         Some(path) => {
-            let write = || {
-                let mut file = std::fs::File::options()
-                    .write(true)
-                    .create_new(true)
-                    .mode(0o600)
-                    .open(path)?;
-                write_to(&mut file)?;
-                file.sync_all()?;
-                std::fs::File::open(std::path::absolute(path)?.with_file_name(""))?.sync_all()
-            };
+            let written = output::write(path, text.as_bytes(), 0o600, Existing::Refuse);
             ensure!(
-                !path.exists(),
+                !matches!(&written, Err(error) if error.kind() == ErrorKind::AlreadyExists),
                 "{} exists, and may have the key of earlier backups; move it off this machine, or choose another -file",
                 path.display()
             );
-            write().with_context(|| format!("cannot write {}", path.display()))?;
+            written.with_context(|| format!("cannot write {}", path.display()))?;
             format!(
                 "The recovery key {id} is in {}. Move that file off this machine.",
                 path.display()

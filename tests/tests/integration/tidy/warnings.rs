@@ -23,7 +23,7 @@ const ONCE: &str = "
 /// About one request, whose caller receives the error. Any client could cause such a condition.
 const OF_A_REQUEST: &str = "
     agent/src/workload/broker/endpoint.rs agent/src/workload/broker/mod.rs node/attest/src/x509pop/selectors.rs
-    agent/src/workload/unregistered.rs
+    agent/src/workload/unregistered.rs agent/src/workload/index.rs agent/src/workload/socket_server.rs
     node/admission/src/authz/authorized_call.rs node/admission/src/authz/denial.rs node/admission/src/authz/layer.rs node/admission/src/ratelimit/mod.rs
     node/services/spire/src/agent/attest.rs node/services/common/src/batch.rs node/admission/src/gate.rs
     node/services/common/src/status.rs node/audit/src/refusals.rs node/services/spire/src/agent/first_use.rs";
@@ -60,6 +60,7 @@ const COVERED: &[(&str, &str)] = &[
     ("rotation_failing", "hsm/src/pkcs11/objects.rs"),
     ("state_not_saved", "agent/src/manager/agent/renewal.rs agent/src/earlier_roots.rs lib/client/src/lasting_key.rs"),
     ("stolen_server", "node/services/lock/src/server/member.rs"),
+    ("svids_not_cached", "agent/src/manager/restart_file.rs"),
     ("voter_missing", "node/cluster/src/formation.rs"),
     (
         "workload_attestor_failing",

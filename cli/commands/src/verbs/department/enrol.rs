@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use chancery_admin_client::error::CliError;
-use chancery_admin_client::part_file::Part;
 use chancery_admin_client::session::{Common, Session, request};
 use chancery_admin_client::target::absolute;
 use chancery_admin_client::{output, text};
 use chancery_api::chancery::department::v1::{EnrolDepartmentRequest, EnrolDepartmentResponse};
+use chancery_base::output::{Existing, Output};
 use chancery_base::printable;
 use chancery_cli::is_stdout;
 use chancery_config::HostPort;
@@ -88,15 +88,13 @@ impl Enrol {
             .write
             .clone()
             .unwrap_or_else(|| format!("{}.enrolment.json", self.name).into());
-        let is_file = !is_stdout(&path);
-        if is_file && path.metadata().is_ok_and(|found| !found.is_file()) {
-            return Err(CliError::Message(format!(
-                "{} is not a regular file; choose another -write",
-                path.display()
-            )));
-        }
+        let failed = |source| CliError::Write {
+            path: path.clone(),
+            source,
+        };
         // The server returns the token only once, so the file is created first.
-        let part = is_file.then(|| Part::create(&path)).transpose()?;
+        let target = (!is_stdout(&path)).then(|| Output::open(&path, 0o600, Existing::Replace));
+        let target = target.transpose().map_err(failed)?;
         let department = get(session, &self.name).await?;
         self.kind.confirm(session, &department)?;
         let mut client = client(session).await?;
@@ -109,8 +107,8 @@ impl Enrol {
             file.insert("members".to_owned(), json!(members));
             enrolment.file = format!("{:#}\n", json!(file));
         }
-        let path = if let Some(part) = part {
-            part.finish(enrolment.file.as_bytes(), &path)?;
+        let path = if let Some(target) = target {
+            target.finish(enrolment.file.as_bytes()).map_err(failed)?;
             absolute(&path).display().to_string()
         } else {
             session.out(&enrolment.file)?;

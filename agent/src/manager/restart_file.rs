@@ -1,0 +1,208 @@
+//! The file in which an agent keeps what it serves, for its next process. It has private keys, so it is
+//! only ever on a file system in memory.
+
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use chancery_base::{environment, folders};
+use zeroize::Zeroizing;
+
+use crate::config::Config;
+
+/// Begins the name of each file, so that no other file of the folder is deleted.
+const PREFIX: &str = "svids-";
+/// Another agent may still write a file whose time is this close.
+const WRITE_TIME_MAX: i64 = 60;
+
+/// Its time of modification is the expiry of its last SVID.
+pub(super) struct RestartFile {
+    folder: PathBuf,
+    path: PathBuf,
+}
+
+impl RestartFile {
+    /// Chooses the folder, and deletes the expired files of all agents in it.
+    ///
+    /// # Errors
+    /// Why each folder is unsuitable.
+    pub(super) fn open(config: &Config) -> Result<Self, String> {
+        let folders = match &config.cache.directory {
+            Some(configured) => vec![configured.clone()],
+            None => default_folders(std::env::var_os),
+        };
+        let broker = config.broker.as_ref().and_then(|b| b.socket_path.as_ref());
+        let sockets = [
+            Some(&config.socket_path),
+            config.admin_socket_path.as_ref(),
+            broker,
+        ];
+        let mounted: Vec<_> = sockets
+            .into_iter()
+            .flatten()
+            .filter_map(|s| s.parent())
+            .collect();
+        Self::in_first_of(folders, &mounted, &config.data_dir)
+    }
+
+    fn in_first_of(
+        folders: Vec<PathBuf>,
+        mounted: &[&Path],
+        data_dir: &Path,
+    ) -> Result<Self, String> {
+        let mut problems = Vec::new();
+        for folder in folders {
+            match prepare(&folder, mounted) {
+                Ok(()) => {
+                    let name = digest(&SHA256, data_dir.as_os_str().as_bytes());
+                    let name = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(name));
+                    let path = folder.join(name);
+                    return Ok(Self { folder, path });
+                }
+                Err(error) => problems.push(format!("{}: {error}", folder.display())),
+            }
+        }
+        Err(problems.join("; "))
+    }
+
+    pub(super) fn read(&self) -> io::Result<Zeroizing<Vec<u8>>> {
+        std::fs::read(&self.path).map(Zeroizing::new)
+    }
+
+    /// Replaces the file. `expires_at` is in Unix seconds.
+    pub(super) fn write(&self, bytes: &[u8], expires_at: i64) -> io::Result<()> {
+        // systemd-logind may have deleted it, and another user may have created it since.
+        folders::make_private(&self.folder)?;
+        let mut file = tempfile::NamedTempFile::with_prefix_in(PREFIX, &self.folder)?;
+        file.write_all(bytes)?;
+        file.as_file().set_modified(unix_time(expires_at))?;
+        file.persist(&self.path)?;
+        Ok(())
+    }
+
+    pub(super) fn remove(&self) {
+        if let Err(error) = std::fs::remove_file(&self.path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::error!(%error, path = %self.path.display(), "cannot delete the cached SVIDs; delete the file before the agent restarts");
+        }
+    }
+}
+
+/// The service's own folder, then folders of this user. Containers that share the host's IPC namespace see
+/// `/dev/shm`, so it comes last.
+fn default_folders(variable: fn(&'static str) -> Option<OsString>) -> Vec<PathBuf> {
+    let below = |name, folder| {
+        std::env::split_paths(&variable(name)?)
+            .next()
+            .map(|dir| dir.join(folder))
+    };
+    let uid = rustix::process::geteuid();
+    let folders = [
+        below("RUNTIME_DIRECTORY", "cache"),
+        uid.is_root().then(|| "/run/chancery-agent-cache".into()),
+        below("XDG_RUNTIME_DIR", "chancery-agent-cache"),
+        Some(format!("/dev/shm/chancery-agent-cache-{uid}").into()),
+    ];
+    folders
+        .into_iter()
+        .flatten()
+        .filter(|folder| folder.is_absolute())
+        .collect()
+}
+
+fn prepare(folder: &Path, mounted: &[&Path]) -> io::Result<()> {
+    let existing = folder.ancestors().find_map(|path| path.canonicalize().ok());
+    let existing = existing.ok_or(io::ErrorKind::NotFound)?;
+    if rustix::fs::statfs(&existing)?.f_type != nix::libc::TMPFS_MAGIC {
+        return Err(io::Error::other("it is not on a tmpfs"));
+    }
+    let contains_it = |dir: &&&Path| {
+        folder.starts_with(dir)
+            || dir
+                .canonicalize()
+                .is_ok_and(|dir| existing.starts_with(dir))
+    };
+    if let Some(dir) = mounted.iter().find(contains_it) {
+        let why = format!("workloads may mount {}, which has a socket", dir.display());
+        return Err(io::Error::other(why));
+    }
+    folders::make_private(folder)?;
+    let expired = unix_time(environment::now() - WRITE_TIME_MAX);
+    for file in std::fs::read_dir(folder)?.flatten() {
+        let modified = file.metadata().and_then(|found| found.modified());
+        if file.file_name().as_bytes().starts_with(PREFIX.as_bytes())
+            && modified.is_ok_and(|at| at < expired)
+        {
+            // Another agent may be faster.
+            let _ = std::fs::remove_file(file.path());
+        }
+    }
+    Ok(())
+}
+
+fn unix_time(seconds: i64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.try_into().unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+
+    fn open(folders: &[&Path], mounted: &Path, data_dir: &str) -> Result<RestartFile, String> {
+        let folders = folders.iter().map(PathBuf::from).collect();
+        RestartFile::in_first_of(folders, &[mounted], Path::new(data_dir))
+    }
+
+    #[test]
+    fn open_refuses_disks_and_the_folders_of_sockets() {
+        let memory = tempfile::tempdir_in("/dev/shm").expect("a directory");
+        let (public, link) = (memory.path().join("public"), memory.path().join("link"));
+        std::fs::create_dir(&public).expect("is created");
+        std::os::unix::fs::symlink(&public, &link).expect("is created");
+        let unsuitable = [
+            Path::new("/proc/cache"),
+            &public.join("cache"),
+            &link.join("cache"),
+        ];
+        let error = open(&unsuitable, &public, "/a")
+            .err()
+            .expect("has no folder");
+        assert!(
+            error.starts_with("/proc/cache: it is not on a tmpfs"),
+            "{error}"
+        );
+        assert_eq!(error.matches("workloads may mount").count(), 2, "{error}");
+        assert!(!public.join("cache").exists());
+
+        let private = memory.path().join("cache");
+        let file = open(&[unsuitable[1], &private], &public, "/a").expect("has a folder");
+        file.write(b"key", environment::now() + 60).expect("writes");
+        let mode = |path: &Path| path.metadata().expect("exists").mode() & 0o777;
+        assert_eq!((mode(&private), mode(&file.path)), (0o700, 0o600));
+    }
+
+    #[test]
+    fn open_deletes_only_expired_files_of_agents() {
+        let memory = tempfile::tempdir_in("/dev/shm").expect("a directory");
+        let file = |data_dir| open(&[memory.path()], Path::new("/none"), data_dir).expect("opens");
+        let other = std::fs::File::create(memory.path().join("other")).expect("is created");
+        other.set_modified(unix_time(0)).expect("changes");
+        file("/a")
+            .write(b"a", environment::now() + 60)
+            .expect("writes");
+        file("/b")
+            .write(b"b", environment::now() - 3_600)
+            .expect("writes");
+        assert!(file("/b").read().is_err());
+        assert_eq!(*file("/a").read().expect("is kept"), b"a");
+        assert!(memory.path().join("other").exists());
+    }
+}
