@@ -489,18 +489,17 @@ impl SvidRenewer {
             is_host_locked: self.agent.is_locked(),
         };
         let last = self.published.borrow().clone();
-        if last.is_some_and(|last| last.is_equivalent(&next)) {
-            return;
-        }
-        // First, so that the next process cannot serve what this one has withdrawn.
-        let owner = Owner::new(
-            &self.agent.svid(),
-            self.agent.servers(),
-            self.agent.config(),
-        );
-        let cluster_cas = lock(&self.agent.cluster_cas).clone();
+        let is_new = last.is_none_or(|last| !last.is_equivalent(&next));
         let cache = &self.agent.restart_cache;
-        cache.save(owner, registry, &self.cached, cluster_cas);
-        self.published.send_replace(Some(Arc::new(next)));
+        // First, so that the next process cannot serve what this one has withdrawn.
+        if is_new || cache.is_missing() && !self.agent.is_locked() {
+            let agent = &self.agent;
+            let owner = Owner::new(&agent.svid(), agent.servers(), agent.config());
+            let cluster_cas = lock(&agent.cluster_cas).clone();
+            cache.save(owner, registry, &self.cached, cluster_cas);
+        }
+        if is_new {
+            self.published.send_replace(Some(Arc::new(next)));
+        }
     }
 }

@@ -9,6 +9,7 @@ use chancery_api::chancery::watch::v1::Update;
 use chancery_base::environment;
 use chancery_client::credentials::Svid;
 use chancery_client::servers::Servers;
+use chancery_client::state::Keys;
 use chancery_conditions::catalogue::agent::SVIDS_NOT_CACHED;
 use prost::Message;
 use zeroize::{Zeroize as _, Zeroizing};
@@ -54,7 +55,7 @@ pub(super) struct Saved {
 }
 
 pub(super) struct RestartCache {
-    /// `None` if the host has no suitable folder.
+    /// `None` if the host has no suitable folder, or the agent keeps no key.
     file: Option<RestartFile>,
 }
 
@@ -104,6 +105,10 @@ impl Drop for SavedSvid {
 
 impl RestartCache {
     pub(super) fn open(config: &Config) -> Self {
+        // Such an agent attests at each start, which needs a server.
+        if config.keys == Keys::Memory {
+            return Self { file: None };
+        }
         let file = RestartFile::open(config).inspect_err(|why| {
             let cause = format!("no folder can keep the SVIDs for a restart: {why}");
             tracing::warn!("{cause}");
@@ -160,6 +165,11 @@ impl RestartCache {
         }
         let cause = |error| format!("cannot save the SVIDs for a restart: {error}");
         SVIDS_NOT_CACHED.set("", written.err().map(cause));
+    }
+
+    /// Whether the file was deleted, or could not be written.
+    pub(super) fn is_missing(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| !file.exists())
     }
 
     /// Deletes the file.

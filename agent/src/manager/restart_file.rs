@@ -3,7 +3,7 @@
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
-use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -17,6 +17,8 @@ use crate::config::Config;
 
 /// Begins the name of each file, so that no other file of the folder is deleted.
 const PREFIX: &str = "svids-";
+/// The file in `data_dir` that has the path of the current file.
+const PATH_FILE: &str = "agent.cache-path";
 /// Another agent may still write a file whose time is this close.
 const WRITE_TIME_MAX: i64 = 60;
 
@@ -47,7 +49,11 @@ impl RestartFile {
             .flatten()
             .filter_map(|s| s.parent())
             .collect();
-        Self::in_first_of(folders, &mounted, &config.data_dir)
+        let file = Self::in_first_of(folders, &mounted, &config.data_dir);
+        let path = file.as_ref().map_or(Path::new(""), |file| &file.path);
+        record_path(&config.data_dir, path)
+            .map_err(|error| format!("{}: {error}", config.data_dir.join(PATH_FILE).display()))?;
+        file
     }
 
     fn in_first_of(
@@ -59,15 +65,17 @@ impl RestartFile {
         for folder in folders {
             match prepare(&folder, mounted) {
                 Ok(()) => {
-                    let name = digest(&SHA256, data_dir.as_os_str().as_bytes());
-                    let name = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(name));
-                    let path = folder.join(name);
+                    let path = folder.join(file_name(data_dir));
                     return Ok(Self { folder, path });
                 }
                 Err(error) => problems.push(format!("{}: {error}", folder.display())),
             }
         }
         Err(problems.join("; "))
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        self.path.exists()
     }
 
     pub(super) fn read(&self) -> io::Result<Zeroizing<Vec<u8>>> {
@@ -86,12 +94,42 @@ impl RestartFile {
     }
 
     pub(super) fn remove(&self) {
-        if let Err(error) = std::fs::remove_file(&self.path)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            tracing::error!(%error, path = %self.path.display(), "cannot delete the cached SVIDs; delete the file before the agent restarts");
-        }
+        remove(&self.path);
     }
+}
+
+fn remove(path: &Path) {
+    if let Err(error) = std::fs::remove_file(path)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::error!(%error, path = %path.display(), "cannot delete the cached SVIDs; delete the file before the agent restarts");
+    }
+}
+
+/// The folder can differ between starts, for example by hand and under systemd. Only the file of the last
+/// start is current: any other may have what was withdrawn since.
+fn record_path(data_dir: &Path, path: &Path) -> io::Result<()> {
+    let record = data_dir.join(PATH_FILE);
+    let previous = PathBuf::from(OsString::from_vec(
+        std::fs::read(&record).unwrap_or_default(),
+    ));
+    if previous == path {
+        return Ok(());
+    }
+    // A copy of another agent's `data_dir` names that agent's file.
+    let own = file_name(data_dir);
+    for outdated in [&previous, path]
+        .into_iter()
+        .filter(|path| path.ends_with(&own))
+    {
+        remove(outdated);
+    }
+    chancery_base::replace_file(&record, path.as_os_str().as_bytes())
+}
+
+fn file_name(data_dir: &Path) -> String {
+    let hash = digest(&SHA256, data_dir.as_os_str().as_bytes());
+    format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(hash))
 }
 
 /// The service's own folder, then folders of this user. Containers that share the host's IPC namespace see

@@ -41,9 +41,18 @@ outage() {
     eventually serves '/pay /metrics'
     kill -CONT "${PID[1]}"
 
+    # A start in another environment has another file, and the earlier one must not count again.
+    local memory
+    memory=$(mktemp -d -p /dev/shm)
+    stop web
+    RUNTIME_DIRECTORY=$memory run_agent web
+    eventually serves '/pay /metrics'
+    rm -r "$memory/cache"
+    eventually compgen -G "$memory/cache/svids-*"
     at 1 lock -host web -reason test
     eventually refuses 'no identity' chancery-agent api fetch x509 -socketPath "$SOCKET"
     stop 1; crash web
+    rmdir "$memory/cache" "$memory"
     : >web.log
     run_agent web
     eventually grep -q 'cannot reach the cluster' web.log
@@ -110,7 +119,7 @@ name_service() {
     touch nss/down
     rm nss/hangs
     setpriv --reuid 70001 --regid 70001 --clear-groups chancery-agent api watch -socketPath "$SOCKET" >watched 2>watch.log & PID[watch]=$!
-    eventually grep -q 'name service failed' web.log
+    eventually prints 'name service failed' chancery-agent healthcheck -socketPath "$SOCKET"
     rm nss/down
     eventually grep -q /metrics watched
     [ "$(paths <watched)" = '/pay /metrics' ]

@@ -1295,7 +1295,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The agent cannot see the processes that call it, so they get no identity."
-          description: "Run the agent in the host's PID namespace: `hostPID: true`, or `--pid=host`. If `/proc` has `hidepid`, mount it with `gid=` and a group of the agent."
+          description: "Run the agent in the host's PID namespace: `hostPID: true`, or `--pid=host`. If `/proc` has the option `hidepid=`, mount it with `gid=` and a group of the agent."
           runbook_url: docs/reference/agent.md#readiness
       - alert: ChanceryAgentSettingNotApplied
         expr: chancery_agent_condition{name="setting_not_applied"} == 1

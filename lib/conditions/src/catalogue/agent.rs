@@ -65,7 +65,7 @@ kinds! {
 
     CALLERS_INVISIBLE: "callers_invisible", Critical,
         meaning: "The agent cannot see the processes that call it, so they get no identity.",
-        remedy: "Run the agent in the host's PID namespace: `hostPID: true`, or `--pid=host`. If `/proc` has `hidepid`, mount it with `gid=` and a group of the agent.",
+        remedy: "Run the agent in the host's PID namespace: `hostPID: true`, or `--pid=host`. If `/proc` has the option `hidepid=`, mount it with `gid=` and a group of the agent.",
         runbook: "reference/agent.md#readiness";
 
     SETTING_NOT_APPLIED: "setting_not_applied", Warning,

@@ -52,8 +52,11 @@ async fn systemd_attestor_returns_the_unit_also_after_the_bus_restarts() -> anyh
     let fetch = "chancery-agent api fetch x509 -timeout 10s";
     let address = format!("unix:path={}", example.path("run/bus").display());
     for _ in 0..2 {
-        let refused = example.run(fetch).err().map(|error| error.to_string());
-        ensure!(refused.is_some_and(|error| error.contains("no identity issued")));
+        // Without the bus the unit is unknown, so the call waits.
+        let waited = example.run(&fetch.replace("10s", "3s")).err();
+        ensure!(
+            waited.is_some_and(|error| error.to_string().contains("no response from the agent"))
+        );
         let bus = example.spawn(&format!(
             "exec dbus-daemon --session --nofork --address={address}"
         ))?;
