@@ -95,9 +95,15 @@ impl RegistryFollower {
     }
 
     async fn follow(mut self) -> AgentError {
-        if let Err(status) = self.agent.post_status().await {
-            tracing::debug!(%status, "cannot report the status of this agent to the cluster");
-            self.check_refusal(&status);
+        let agent = Arc::clone(&self.agent);
+        let report = tokio::spawn(async move {
+            if let Err(status) = agent.post_status().await {
+                tracing::debug!(%status, "cannot report the status of this agent to the cluster");
+            }
+        });
+        // That call takes seconds to return a refusal, in which the saved registry would be published.
+        if lock(&self.saved).is_none() {
+            let _ = report.await;
         }
         let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
         loop {

@@ -32,6 +32,8 @@ hosts() {
     refuses PermissionDenied as bob audit archive bobs
     refuses PermissionDenied as bob debug bundle
     refuses PermissionDenied as bob rotate
+    refuses 'entries outside your departments' as bob agent ban -spiffeID shop/till
+    at 1 entry delete -entryID "$(at 1 entry show -parentID "$S/shop/till" | awk '/^Entry ID/ { print $4 }')"
     as bob agent ban -spiffeID shop/till
     prints '^shop/till +banned' at 1 host list -banned
 

@@ -15,6 +15,11 @@ fn agent_run_without_servers_after_its_own_svid_expired_serves() -> anyhow::Resu
 }
 
 #[test]
+fn agent_run_after_a_lock_while_it_was_stopped_serves_nothing() -> anyhow::Result<()> {
+    run("locked_while_stopped")
+}
+
+#[test]
 fn entry_update_keeps_the_identities_of_a_stream() -> anyhow::Result<()> {
     run("updates")
 }

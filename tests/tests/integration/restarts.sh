@@ -59,6 +59,26 @@ outage() {
     serves ''
 }
 
+# A busy server may answer too late, so the caller repeats this.
+learns_of_a_lock_first() {
+    eventually serves /pay || return
+    stop web
+    at 1 lock -host web -reason test
+    : >web.log
+    run_agent web
+    eventually grep -q 'this host is locked' web.log || return
+    cp web.log while-locked
+    at 1 unlock -host web
+    ! grep 'from before the restart' while-locked
+}
+
+locked_while_stopped() {
+    join
+    run_agent web
+    entry create pay "unix:uid:$UID"
+    eventually learns_of_a_lock_first
+}
+
 own_svid_expires() {
     echo 'issuance.agent_ttl = "12s"' >>extra
     join
