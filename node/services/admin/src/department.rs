@@ -275,6 +275,16 @@ impl Departments for DepartmentsService {
             .departments()
             .get(&request.get_ref().name)
             .cloned();
+        // A cluster learns of its suspension only while the department exists. `apply` refuses one that is not suspended.
+        if let Some(department) = department.as_ref().filter(|found| found.suspended)
+            && retire::may_still_issue(&self.state.local(), department, self.state.own_clock())
+        {
+            let name = &department.name;
+            return Err(Status::failed_precondition(format!(
+                "the cluster of department {name} has not confirmed its suspension, and may still issue SVIDs. Start or \
+                 reconnect that cluster, and repeat this command. If it is gone for good, run `chancery department retire {name} -force`"
+            )));
+        }
         self.act(&request, Command::DeleteDepartment).await?;
         Ok(self.warn_of_keys(last?, department.as_deref()))
     }

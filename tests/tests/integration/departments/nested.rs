@@ -256,7 +256,8 @@ async fn suspend_isolated_department_withdraws_its_bundle_from_every_workload() 
     ensure!(
         text(&root.run("department suspend shop")?).contains("has not confirmed the suspension")
     );
-    root.ok("department delete shop")?;
+    root.refused("department delete shop", "has not confirmed its suspension")?;
+    root.ok("department retire shop -yes -force")?;
     trusts(&at_b, &[LAB]).await?;
 
     // Both sides replace their roots, and the department stays attached without a new file.
