@@ -44,7 +44,7 @@ pub(super) struct HealthService {
 }
 
 impl HealthService {
-    /// An agent that streams to some workloads stays ready, whoever else connects.
+    /// An agent that streams to some workloads stays ready, even if it cannot see other callers.
     fn invisible_callers<T>(&self, request: &Request<T>) -> Option<&'static str> {
         let connection = request.extensions().get::<Connection>()?;
         let problem = self.visibility.as_ref()?.problem();

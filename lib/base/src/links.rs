@@ -1,6 +1,6 @@
 //! Follows a path one name at a time, to see who owns each symbolic link on the way.
 //!
-//! Each step opens the next name in the folder that is already open, so nobody can exchange a link
+//! Each step opens the next name in the folder that is already open, so no user can exchange a link
 //! between its check and its use.
 
 use std::ffi::{OsStr, OsString};
