@@ -2,7 +2,7 @@
 //!
 //! A regular file is replaced atomically. So is a link to one, and the file behind it stays. A device,
 //! a pipe or an open file descriptor such as `/dev/stdout` is a stream: it gets the data, and is never
-//! replaced.
+//! replaced. Root follows no link of another user to a file's folder.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
 
-use crate::NewFile;
 use crate::folders::is_own;
 use crate::links::{self, follow};
+use crate::replace_file::folder_of;
+use crate::{NewFile, OpenFolder};
 
 /// What happens to a file or a disk that is at the path already.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,23 +41,36 @@ pub struct Output(Target);
 #[derive(Debug)]
 enum Target {
     Stream(File),
-    File(NewFile, PathBuf),
+    /// The path may lead through the open folder.
+    File(NewFile, PathBuf, Option<OpenFolder>),
 }
 
 impl Output {
     /// Opens the stream at `path`, or creates a file with `mode`.
     ///
     /// # Errors
-    /// Those of [`open_stream`], or the file cannot be created.
+    /// Those of [`open_stream`] and [`OpenFolder::open`], or the file cannot be created.
     pub fn open(path: &Path, mode: u32, existing: Existing) -> io::Result<Self> {
         if let Some(stream) = open_stream(path, existing)? {
             return Ok(Self(Target::Stream(stream)));
         }
-        let new = match existing {
-            Existing::Replace => NewFile::beside(path, mode)?,
-            Existing::Refuse => NewFile::exclusive(path.to_owned(), mode)?,
+        // For other users the kernel follows the links, so that `fs.protected_symlinks` applies.
+        let is_root = rustix::process::geteuid().is_root();
+        let folder = is_root.then(|| OpenFolder::open(folder_of(path)));
+        let folder = folder.transpose()?;
+        let path = match (&folder, path.file_name()) {
+            _ if path.as_os_str().as_encoded_bytes().ends_with(b"/") => {
+                return Err(Errno::ISDIR.into());
+            }
+            (_, None) => return Err(Errno::NOENT.into()),
+            (Some(folder), Some(name)) => folder.path().join(name),
+            (None, _) => path.to_owned(),
         };
-        Ok(Self(Target::File(new, path.to_owned())))
+        let new = match existing {
+            Existing::Replace => NewFile::beside(&path, mode)?,
+            Existing::Refuse => NewFile::exclusive(path.clone(), mode)?,
+        };
+        Ok(Self(Target::File(new, path, folder)))
     }
 
     /// Writes the content. A file is synced.
@@ -66,7 +80,7 @@ impl Output {
     pub fn finish(self, bytes: &[u8]) -> io::Result<()> {
         match self.0 {
             Target::Stream(mut stream) => stream.write_all(bytes),
-            Target::File(new, path) => new.finish(bytes, &path),
+            Target::File(new, path, _folder) => new.finish(bytes, &path),
         }
     }
 }
@@ -171,6 +185,26 @@ mod tests {
         assert_eq!(fs::read(path("open")).unwrap(), b"old abab");
         symlink("/proc/self/fd/1", path("stdout")).unwrap();
         assert!(is_standard_output(&path("stdout")));
+    }
+
+    #[test]
+    fn write_as_root_through_a_link_of_another_user_fails() {
+        assert!(rustix::process::geteuid().is_root(), "needs root");
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name| dir.path().join(name);
+        fs::create_dir(path("real")).unwrap();
+        symlink("real", path("link")).unwrap();
+        write(&path("link/key"), b"old", 0o600, Existing::Refuse).unwrap();
+        lchown(path("link"), Some(65534), None).unwrap();
+        for (name, existing) in [
+            ("link/key", Existing::Replace),
+            ("link/new", Existing::Refuse),
+        ] {
+            let error = write(&path(name), b"new", 0o600, existing).unwrap_err();
+            assert!(error.to_string().contains("user 65534"), "{error}");
+        }
+        assert_eq!(fs::read(path("real/key")).unwrap(), b"old");
+        assert_eq!(fs::read_dir(path("real")).unwrap().count(), 1);
     }
 
     #[test]

@@ -99,7 +99,7 @@ impl Drop for NewFile {
     }
 }
 
-fn folder_of(name: &Path) -> &Path {
+pub(crate) fn folder_of(name: &Path) -> &Path {
     name.parent()
         .filter(|folder| !folder.as_os_str().is_empty())
         .unwrap_or(Path::new("."))
