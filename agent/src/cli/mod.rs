@@ -213,7 +213,8 @@ impl Command {
         let result = match self {
             Self::Join(join) => join.run().await,
             Self::SetAside(verb) => {
-                verb.run(chancery_setup::Program::Agent, &mut std::io::stdout())
+                let (program, out) = (chancery_setup::Program::Agent, &mut std::io::stdout());
+                verb.run_with_cache(program, crate::manager::cache_files, out)
             }
             Self::Run(run) => run.run().await,
             Self::Validate(validate) => return validate.run(),

@@ -26,7 +26,9 @@ use crate::manager::{AgentStatus, Manager};
 use crate::plugins::AgentPlugins;
 use crate::running::Running;
 use crate::telemetry::Endpoints;
-use crate::workload::{self, SocketServer, SocketStore, Visibility, Workloads, broker};
+use crate::workload::{
+    self, SavedTokens, SocketServer, SocketStore, Visibility, Workloads, broker,
+};
 use crate::{admin, conditions, diagnostics, folders, svid_store};
 
 #[derive(Args)]
@@ -177,6 +179,7 @@ async fn serve(
         move || agent.svid().id,
         settings,
     );
+    let saved_tokens = SavedTokens::new(Arc::clone(&workloads), manager.restart_cache());
     let running = Running {
         agent: manager.status(),
         snapshots: snapshots.clone(),
@@ -195,6 +198,7 @@ async fn serve(
         if snapshots.clone().wait_for(Option::is_some).await.is_err() {
             return;
         }
+        saved_tokens.restore();
         let first_revocations = revocations.await_first_list();
         let (state, metrics) = (running.clone(), endpoints.metrics());
         endpoints.set_running(running.clone());
@@ -211,6 +215,7 @@ async fn serve(
         tokio::join!(
             streams,
             first_revocations,
+            saved_tokens.keep_current(),
             OptionFuture::from(broker),
             svid_store::run(
                 config.stores.clone(),
@@ -241,6 +246,7 @@ async fn serve(
     drop((server, admin_server));
     service.stopping("Stopping");
     if ended.is_ok() {
+        saved_tokens.save();
         crate::stop_notice::send(&servers).await;
     }
     plugins.all.stop().await;

@@ -35,7 +35,9 @@ use self::agent::Agent;
 use self::follow::RegistryFollower;
 use self::issuers::Progress;
 use self::renew::SvidRenewer;
-use self::restart::{PROMPT_ANSWER, Saved};
+use self::restart::Saved;
+pub(crate) use self::restart::{PROMPT_ANSWER, RestartCache};
+pub(crate) use self::restart_file::cache_files;
 pub(crate) use self::status::AgentStatus;
 use crate::acceptance::Requester;
 use crate::attest::AttestError;
@@ -125,6 +127,11 @@ impl Manager {
     /// The agent's own SVID and its last sync.
     pub(crate) fn status(&self) -> AgentStatus {
         AgentStatus(Arc::clone(&self.agent))
+    }
+
+    /// Where the agent keeps SVIDs for its next process.
+    pub(crate) fn restart_cache(&self) -> RestartCache {
+        self.agent.restart_cache.clone()
     }
 
     /// The locked and rekeyed SPIFFE IDs.

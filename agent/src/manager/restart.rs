@@ -21,7 +21,7 @@ use super::restart_file::RestartFile;
 use crate::config::Config;
 
 /// How long a starting agent waits for the servers before it serves what it has saved.
-pub(super) const PROMPT_ANSWER: Duration = Duration::from_millis(1_500);
+pub(crate) const PROMPT_ANSWER: Duration = Duration::from_millis(1_500);
 
 /// The agent whose workloads the SVIDs are for, and its type of keys.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -54,7 +54,8 @@ pub(super) struct Saved {
     pub(super) cluster_cas: Vec<Vec<u8>>,
 }
 
-pub(super) struct RestartCache {
+#[derive(Clone)]
+pub(crate) struct RestartCache {
     /// `None` if the host has no suitable folder, or the agent keeps no key.
     file: Option<RestartFile>,
 }
@@ -172,7 +173,25 @@ impl RestartCache {
         self.file.as_ref().is_some_and(|file| !file.exists())
     }
 
-    /// Deletes the file.
+    /// What the previous process has passed to [`Self::save_tokens`], if this one continues with its SVIDs.
+    pub(crate) fn load_tokens(&self) -> Option<Zeroizing<Vec<u8>>> {
+        self.file.as_ref()?.for_tokens().read().ok()
+    }
+
+    /// Saves JWT-SVIDs and WIT-SVIDs, the last of which expires at `expires_at`. They count only together with
+    /// the entries and the bundle that [`Self::save`] has saved.
+    pub(crate) fn save_tokens(&self, bytes: &[u8], expires_at: Option<i64>) {
+        let Some(file) = &self.file else { return };
+        let (tokens, expires_at) = (file.for_tokens(), expires_at.filter(|_| file.exists()));
+        let error = expires_at.and_then(|expires_at| tokens.write(bytes, expires_at).err());
+        if expires_at.is_none() || error.is_some() {
+            tokens.remove();
+        }
+        let cause = |error| format!("cannot save JWT-SVIDs and WIT-SVIDs for a restart: {error}");
+        SVIDS_NOT_CACHED.set("tokens", error.map(cause));
+    }
+
+    /// Deletes the files.
     pub(super) fn clear(&self) {
         self.file.iter().for_each(RestartFile::remove);
     }

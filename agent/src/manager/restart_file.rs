@@ -1,5 +1,5 @@
-//! The file in which an agent keeps what it serves, for its next process. It has private keys, so it is
-//! only ever on a file system in memory.
+//! The file in which an agent keeps what it serves, for its next process, and a second one for its JWT-SVIDs
+//! and WIT-SVIDs. They have private keys, so they are only ever on a file system in memory.
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -23,6 +23,7 @@ const PATH_FILE: &str = "agent.cache-path";
 const WRITE_TIME_MAX: i64 = 60;
 
 /// Its time of modification is the expiry of its last SVID.
+#[derive(Clone)]
 pub(super) struct RestartFile {
     folder: PathBuf,
     path: PathBuf,
@@ -74,6 +75,14 @@ impl RestartFile {
         Err(problems.join("; "))
     }
 
+    /// The file for tokens. It is deleted with this one.
+    pub(super) fn for_tokens(&self) -> Self {
+        Self {
+            folder: self.folder.clone(),
+            path: tokens_path(&self.path),
+        }
+    }
+
     pub(super) fn exists(&self) -> bool {
         self.path.exists()
     }
@@ -98,21 +107,37 @@ impl RestartFile {
     }
 }
 
+/// The files that the last agent with this `data_dir` has left.
+pub(crate) fn cache_files(data_dir: &Path) -> Vec<PathBuf> {
+    let path = recorded_path(data_dir);
+    // The agent's user can write the record, and must not make root delete another file.
+    let is_own = path.ends_with(file_name(data_dir));
+    let files = [tokens_path(&path), path].into_iter();
+    files.filter(|path| is_own && path.exists()).collect()
+}
+
+fn tokens_path(path: &Path) -> PathBuf {
+    path.with_extension("tokens")
+}
+
 fn remove(path: &Path) {
-    if let Err(error) = std::fs::remove_file(path)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        tracing::error!(%error, path = %path.display(), "cannot delete the cached SVIDs; delete the file before the agent restarts");
+    for path in [path, &tokens_path(path)] {
+        if let Err(error) = std::fs::remove_file(path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::error!(%error, path = %path.display(), "cannot delete the cached SVIDs; delete the file before the agent restarts");
+        }
     }
+}
+
+fn recorded_path(data_dir: &Path) -> PathBuf {
+    OsString::from_vec(std::fs::read(data_dir.join(PATH_FILE)).unwrap_or_default()).into()
 }
 
 /// The folder can differ between starts, for example by hand and under systemd. Only the file of the last
 /// start is current: any other may have what was withdrawn since.
 fn record_path(data_dir: &Path, path: &Path) -> io::Result<()> {
-    let record = data_dir.join(PATH_FILE);
-    let previous = PathBuf::from(OsString::from_vec(
-        std::fs::read(&record).unwrap_or_default(),
-    ));
+    let previous = recorded_path(data_dir);
     if previous == path {
         return Ok(());
     }
@@ -124,10 +149,11 @@ fn record_path(data_dir: &Path, path: &Path) -> io::Result<()> {
     {
         remove(outdated);
     }
-    chancery_base::replace_file(&record, path.as_os_str().as_bytes())
+    chancery_base::replace_file(&data_dir.join(PATH_FILE), path.as_os_str().as_bytes())
 }
 
 fn file_name(data_dir: &Path) -> String {
+    let data_dir: PathBuf = data_dir.components().collect();
     let hash = digest(&SHA256, data_dir.as_os_str().as_bytes());
     format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(hash))
 }
@@ -225,6 +251,25 @@ mod tests {
         file.write(b"key", environment::now() + 60).expect("writes");
         let mode = |path: &Path| path.metadata().expect("exists").mode() & 0o777;
         assert_eq!((mode(&private), mode(&file.path)), (0o700, 0o600));
+    }
+
+    #[test]
+    fn cache_files_lists_only_those_of_this_data_dir() {
+        let memory = tempfile::tempdir_in("/dev/shm").expect("a directory");
+        let data_dir = memory.path();
+        let with_slash = format!("{}/", data_dir.display());
+        let listed = |file: &RestartFile| {
+            record_path(data_dir, &file.path).expect("is recorded");
+            for file in [file, &file.for_tokens()] {
+                file.write(b"key", environment::now() + 60).expect("writes");
+            }
+            cache_files(data_dir).len()
+        };
+        let file = |data_dir| open(&[memory.path()], Path::new("/none"), data_dir).expect("opens");
+        assert_eq!(listed(&file("/other")), 0);
+        assert_eq!(listed(&file(&with_slash)), 2);
+        file(&with_slash).remove();
+        assert!(cache_files(data_dir).is_empty());
     }
 
     #[test]

@@ -1,10 +1,13 @@
 //! JWT-SVIDs: signed on request, cached, and renewed after half of their lifetime. Concurrent
 //! callers for the same token share one request to the servers.
 //!
-//! Promises: a valid cached token is returned within [`RENEWAL_WAIT`], even if no server answers.
+//! Promises: a valid cached token is returned within [`RENEWAL_WAIT`], even if no server answers;
+//! one from before a restart first waits for a prompt answer.
 //! An expired token is never returned. A token with a `jti` is returned once. If a server refuses
 //! to sign a token, the call fails with that error and the token leaves the cache. A suspended
 //! department only loses its own tokens. Otherwise a response never lacks the first identity.
+
+mod saved;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,13 +22,16 @@ use chancery_conditions::catalogue::agent::CLUSTER_CALL_FAILING;
 use chancery_identity::bundle::Bundle;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use futures::{FutureExt as _, StreamExt as _, stream};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+pub(super) use self::saved::SavedJwt;
 use super::unverified_jwt::UnverifiedJwt;
 use crate::acceptance::{Requester, host_ahead};
 use crate::clock::is_before_arrival;
 use crate::entry::Entry;
+use crate::manager::PROMPT_ANSWER;
 use crate::refusals::is_definite;
 
 /// How long a caller waits for the renewal of a token that is still valid.
@@ -138,11 +144,14 @@ struct Cached {
     /// Value of [`Cache::calls`] at the last use.
     last_used: u64,
     renewal: Renewal,
+    /// The agent's previous process has received it.
+    is_restored: bool,
 }
 
 impl Cached {
     fn is_renewal_due(&self) -> bool {
-        self.token.is_renewal_due(self.now())
+        self.is_restored
+            || self.token.is_renewal_due(self.now())
             || is_before_arrival(environment::now(), self.received_at)
     }
 
@@ -173,6 +182,8 @@ struct Cache {
     signing: HashMap<CacheKey, WeakShared<Signing>>,
     /// Dead references are removed when `signing` reaches this size.
     signing_max: usize,
+    /// Notified when a token is added, or removed after a refusal.
+    changed: watch::Sender<()>,
 }
 
 impl Cache {
@@ -197,8 +208,10 @@ impl Cache {
                 received_at: environment::now(),
                 last_used: self.calls,
                 renewal: Renewal::None,
+                is_restored: false,
             };
             self.tokens.insert(key, cached);
+            self.changed.send_replace(());
         }
     }
 
@@ -382,20 +395,24 @@ impl JwtSvids {
                 }
                 Some(cached) => {
                     let before = std::mem::replace(&mut cached.renewal, Renewal::Running);
-                    Some((cached.token.clone(), before))
+                    Some((cached.token.clone(), before, cached.is_restored))
                 }
                 None => None,
             };
             (cached, cache.signing(&key, sign))
         };
-        if let Some((token, before)) = cached {
+        if let Some((token, before, is_restored)) = cached {
             // Runs in its own task, so that it continues after the caller has its response.
             let renewal =
                 tokio::spawn(renew(Arc::clone(&self.cache), key.clone(), signing.clone()));
             if before == Renewal::Failed {
                 return Ok(token);
             }
-            match tokio::time::timeout(RENEWAL_WAIT, renewal).await {
+            let wait = match is_restored && !self.is_failing.load(Ordering::Relaxed) {
+                true => PROMPT_ANSWER,
+                false => RENEWAL_WAIT,
+            };
+            match tokio::time::timeout(wait, renewal).await {
                 Ok(Ok(Ok(renewed))) => return Ok(renewed),
                 Ok(Ok(Err(status))) if is_definite(&status) => return Err(status),
                 _ => {}
@@ -426,6 +443,7 @@ async fn renew(
         Ok(signed) => cache.insert(key, signed.clone()),
         Err(status) if is_definite(status) => {
             cache.tokens.remove(&key);
+            cache.changed.send_replace(());
         }
         Err(status) => {
             tracing::debug!(%status, "cannot renew a JWT-SVID");

@@ -18,6 +18,8 @@ use crate::snapshot::Identity;
 pub(super) struct Lineup<'a> {
     /// Each has the X.509-SVID that the message contains, if any.
     pub(super) identities: Vec<Identity>,
+    /// Those that matched until an update, and now depend on missing selectors. They get no new SVID.
+    pub(super) kept: Vec<&'a Identity>,
     /// The entries whose X.509-SVIDs the stream needs.
     pub(super) wanted: Vec<&'a Arc<Entry>>,
     /// Missing selectors decide whether the workload has further identities.
@@ -54,7 +56,7 @@ pub(super) fn line_up<'a>(
         sent_of(&identity.entry)
             .is_some_and(|sent| sent.entry.spiffe_id == identity.entry.spiffe_id)
     });
-    let kept: Vec<_> = kept.copied().filter(|_| !kind.has_wit_svids()).collect();
+    let kept: Vec<_> = kept.copied().collect();
     if !kept.is_empty() {
         may_start = false;
         all.extend(&kept);
@@ -111,6 +113,7 @@ pub(super) fn line_up<'a>(
     }
     Lineup {
         identities,
+        kept,
         wanted,
         is_undecided: !undecided.is_empty(),
         complete_until: may_start.then_some(until),

@@ -16,6 +16,7 @@
 //! | `topics`, `messages` | streams updates, encoded once per set of selectors |
 //! | `jwt_svids`, `unverified_jwt`, `validate` | JWT-SVIDs: requests, cache, validation |
 //! | `wit`, `proof_tokens` | WIT-SVIDs: cache and renewal; proof tokens for them |
+//! | `saved_tokens` | keeps JWT-SVIDs and WIT-SVIDs through a restart |
 //! | `revocations` | streams the revoked identities of swarms |
 //! | `locks` | streams the locked and rekeyed SPIFFE IDs |
 //! | `explain` | reports why a process has an identity, or none |
@@ -50,6 +51,7 @@ pub mod proof_tokens;
 mod rate_limiter;
 mod request_body;
 mod revocations;
+mod saved_tokens;
 pub mod sds;
 mod service;
 mod socket;
@@ -97,6 +99,7 @@ use locks::LocksApi;
 pub(crate) use messages::id_message;
 use proof_tokens::ProofTokens;
 use revocations::RevocationsApi;
+pub(crate) use saved_tokens::SavedTokens;
 use sds::Sds;
 pub(crate) use sds::SdsSettings;
 use service::WorkloadApi;

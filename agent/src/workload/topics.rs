@@ -19,7 +19,7 @@ use super::grpc::EncodedMessage;
 use super::index::{IdentityIndex, LatestIndex};
 use super::lineup::{Next, line_up};
 use super::messages::{Refusal, StreamKind};
-use super::wit::{self, WitSvids};
+use super::wit::{self, WitSvid, WitSvids};
 use crate::snapshot::{Demand, DemandGuard, Identity};
 
 /// Range of the pause before an incomplete attestation is repeated.
@@ -55,6 +55,8 @@ struct TopicState {
     index: Weak<IdentityIndex>,
     /// The identities of the last message.
     sent: Vec<Identity>,
+    /// The WIT-SVIDs of the last message.
+    sent_wit_svids: Vec<Arc<WitSvid>>,
     /// Unix second until which new streams may join.
     open_until: i64,
 }
@@ -75,10 +77,13 @@ impl Topic {
         let identities = Vec::from_iter(&lineup.identities);
         let mut complete_until = lineup.complete_until;
         let (sources, snapshot) = (&self.sources, &index.snapshot);
+        let mut wit_svids = Vec::new();
         let message = if self.kind.has_wit_svids() {
             let wanted = identities.iter().map(|identity| &identity.entry.id);
             state.hold(wanted, &sources.wit_svids.demand);
-            let wit = wit::message(&sources.wit_svids, &identities, &snapshot.bundle);
+            let sent = &state.sent_wit_svids;
+            let wit = wit::message(&sources.wit_svids, &lineup, sent, &snapshot.bundle);
+            wit_svids = wit.svids;
             complete_until = complete_until.and(wit.complete_until);
             wit.message
         } else {
@@ -103,6 +108,7 @@ impl Topic {
         };
         if let Some(next) = next {
             state.sent = lineup.identities;
+            state.sent_wit_svids = wit_svids;
             self.message.send_if_modified(|message| {
                 let is_new = message.as_ref() != Some(&next);
                 *message = Some(next);
@@ -248,6 +254,7 @@ impl Topics {
                 guard: self.sources.demand.hold(BTreeSet::new()),
                 index: Weak::new(),
                 sent: Vec::new(),
+                sent_wit_svids: Vec::new(),
                 open_until: i64::MAX,
             }),
         })

@@ -57,7 +57,7 @@ pub(crate) struct Workloads {
     pub(crate) revocations: Revocations,
     pub(super) locks: Locks,
     pub(super) agent_id: AgentId,
-    jwt_svids: JwtSvids,
+    pub(super) jwt_svids: JwtSvids,
 }
 
 /// Returns the SPIFFE ID of the agent, which can change when it attests again.

@@ -1,4 +1,5 @@
-//! `set-aside`: moves the state of a server or an agent away, so that `init` or `join` starts anew. It deletes nothing.
+//! `set-aside`: moves the state of a server or an agent away, so that `init` or `join` starts anew. It deletes nothing
+//! but an agent's cache.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -46,6 +47,19 @@ impl SetAside {
     /// # Errors
     /// `-yes` is missing, the program still runs, or a file cannot be moved.
     pub fn run(&self, program: Program, out: &mut dyn Write) -> anyhow::Result<()> {
+        self.run_with_cache(program, |_| Vec::new(), out)
+    }
+
+    /// Also deletes the files that `cache_of` returns for a `data_dir`. Their keys must not reach a disk.
+    ///
+    /// # Errors
+    /// As [`SetAside::run`].
+    pub fn run_with_cache(
+        &self,
+        program: Program,
+        cache_of: fn(&Path) -> Vec<PathBuf>,
+        out: &mut dyn Write,
+    ) -> anyhow::Result<()> {
         let flags = SetupFlags {
             dir: self.dir.clone(),
             dry_run: !self.yes,
@@ -57,6 +71,17 @@ impl SetAside {
         let moves = plan(&machine, &data_dirs)?;
         if moves.is_empty() {
             return Ok(machine.say("There is nothing to set aside.")?);
+        }
+        // First, because the data directory names them.
+        for file in data_dirs.iter().flat_map(|dir| cache_of(dir)) {
+            let what = format!("the cached SVIDs in {}", file.display());
+            if self.yes {
+                fs::remove_file(&file).with_context(|| {
+                    format!("cannot delete {what}; correct the cause, and repeat this command")
+                })?;
+            }
+            let verb = if self.yes { "Deleted" } else { "Would delete" };
+            machine.say(&format!("{verb} {what}"))?;
         }
         for step in moves {
             let what = format!("{} to {}/", step.from.display(), step.into.display());

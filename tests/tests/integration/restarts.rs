@@ -10,6 +10,11 @@ fn agent_run_without_servers_serves_what_was_not_withdrawn() -> anyhow::Result<(
 }
 
 #[test]
+fn agent_run_without_servers_serves_its_tokens_until_it_is_set_aside() -> anyhow::Result<()> {
+    run("tokens")
+}
+
+#[test]
 fn agent_run_without_servers_after_its_own_svid_expired_serves() -> anyhow::Result<()> {
     run("own_svid_expires")
 }

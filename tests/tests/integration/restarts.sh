@@ -59,6 +59,46 @@ outage() {
     serves ''
 }
 
+token() { # the kind, the path of an identity, further flags
+    chancery-agent api fetch "$1" -spiffeID "$S/$2" "${@:3}" -timeout 10s -socketPath "$SOCKET" | grep -oE 'eyJ[^. ]+\.[^. ]+\.[A-Za-z0-9_-]+'
+}
+has_token() { [ "$(token "${@:2}")" = "$1" ]; }
+has_other_token() { local now && now=$(token "${@:2}") && [ "$now" != "$1" ]; }
+
+tokens() {
+    echo 'issuance.enable_wit_svids = true' >>extra
+    join
+    sed -i '1i enable_wit_svids = true' web/agent.toml
+    run_agent web
+    for name in pay gone; do entry create $name "unix:uid:$UID" -jwtSVIDTTL 3600; done
+    eventually serves '/pay /gone'
+    eventually token jwt gone -audience db
+    eventually token wit pay
+    local jwt wit cache
+    jwt=$(token jwt pay -audience db) wit=$(token wit pay) cache=$(<web/chancery-agent.data/agent.cache-path)
+    at 1 entry delete -entryID gone
+    eventually serves /pay
+    eventually grep -qF "$jwt" "$cache.tokens"
+    eventually grep -qF "$wit" "$cache.tokens"
+
+    stop 1
+    for end in crash stop; do
+        $end web; run_agent web
+        eventually has_token "$jwt" jwt pay -audience db
+        eventually has_token "$wit" wit pay
+        refuses 'no identity' token jwt gone -audience db
+    done
+    start 1
+    eventually has_other_token "$jwt" jwt pay -audience db
+    eventually has_other_token "$wit" wit pay
+
+    stop web
+    refuses "Would delete .*$cache" chancery-agent set-aside -dir web
+    ls "$cache" "$cache.tokens"
+    chancery-agent set-aside -dir web -yes
+    fails compgen -G "$cache*"
+}
+
 # A busy server may answer too late, so the caller repeats this.
 learns_of_a_lock_first() {
     eventually serves /pay || return

@@ -80,6 +80,36 @@ async fn get_token_by_concurrent_callers_signs_once() {
     assert_ne!(one, changed.expect("is signed"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn get_token_after_a_restart_returns_the_saved_one_only_without_an_answer() {
+    let host = Host::default().entry("a", &["unix:uid:1"], "");
+    let (entry, bundle) = entry(host.clone());
+    let (_server, first) = fake_server(1);
+    let before = first.get(&entry, audience(&["x"]), &bundle).await;
+    let before = before.expect("is signed");
+    assert!(first.to_saved(&Host::default().snapshot()).is_empty());
+    let restarted = |permits| {
+        let (server, tokens) = fake_server(permits);
+        server.signatures.store(1, Ordering::SeqCst);
+        tokens.restore(first.to_saved(&host.snapshot()));
+        (server, tokens)
+    };
+    let get = async |tokens: &JwtSvids| tokens.get(&entry, audience(&["x"]), &bundle).await;
+
+    assert_eq!(get(&restarted(0).1).await.expect("is kept"), before);
+    let (server, tokens) = restarted(0);
+    let answer = async {
+        tokio::time::sleep(2 * RENEWAL_WAIT).await;
+        server.permits.add_permits(1);
+    };
+    let (renewed, ()) = tokio::join!(get(&tokens), answer);
+    assert_ne!(renewed.expect("is signed"), before);
+    let (server, tokens) = restarted(0);
+    server.is_refusing.store(true, Ordering::SeqCst);
+    get(&tokens).await.expect_err("is refused");
+    assert!(tokens.to_saved(&host.snapshot()).is_empty());
+}
+
 #[tokio::test]
 async fn get_token_of_an_updated_entry_requests_a_new_one_only_for_another_digest() {
     let (entry, bundle) = entry(Host::default().entry("a", &["unix:uid:1"], ""));

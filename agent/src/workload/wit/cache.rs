@@ -6,10 +6,11 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use chancery_base::environment;
 use chancery_identity::bundle::Bundle;
 use tokio::sync::watch;
 
-use super::svid::WitSvid;
+use super::svid::{SavedWit, WitSvid};
 use crate::entry::Entry;
 use crate::snapshot::{Demand, Snapshot};
 use crate::workload::messages::Refusal;
@@ -48,6 +49,8 @@ struct Record {
     not_before: i64,
     /// Value of [`Cache::lookups`] at the last use.
     last_used: u64,
+    /// `svid` is from before a restart, and a server may still answer promptly.
+    awaits_server: bool,
 }
 
 impl WitSvids {
@@ -59,6 +62,7 @@ impl WitSvids {
         cache.lookups += 1;
         record.last_used = cache.lookups;
         match (&record.svid, &record.failure) {
+            _ if record.awaits_server => Lookup::Pending,
             (Some(svid), _) if svid.is_valid(entry, bundle, now) => Lookup::Valid(Arc::clone(svid)),
             (_, Some(failure)) => Lookup::Failed(failure.clone()),
             (_, None) => Lookup::Pending,
@@ -74,6 +78,40 @@ impl WitSvids {
     pub(in crate::workload) fn count(&self) -> usize {
         let cache = self.cache();
         cache.records.values().filter(|r| r.svid.is_some()).count()
+    }
+
+    /// The valid WIT-SVIDs of the snapshot's entries.
+    pub(in crate::workload) fn to_saved(&self, snapshot: &Snapshot) -> Vec<SavedWit> {
+        let now = environment::now();
+        let saved = |(id, record): (&String, &Record)| {
+            let (svid, entry) = (record.svid.as_ref()?, &snapshot.identities.get(id)?.entry);
+            let is_valid = svid.is_valid(entry, &snapshot.bundle, now);
+            is_valid.then(|| svid.to_saved())?
+        };
+        self.cache().records.iter().filter_map(saved).collect()
+    }
+
+    /// Fills an empty cache. Each WIT-SVID is served only after its renewal has failed, or after
+    /// [`Self::serve_restored`].
+    pub(in crate::workload) fn restore(&self, saved: &[SavedWit], snapshot: &Snapshot) {
+        let record = |saved: &SavedWit| {
+            let entry = &snapshot.identities.get(&saved.entry_id)?.entry;
+            let record = Record {
+                svid: Some(Arc::new(saved.restore(entry)?)),
+                awaits_server: true,
+                ..Record::default()
+            };
+            Some((entry.id.clone(), record))
+        };
+        self.cache().records = saved.iter().filter_map(record).collect();
+    }
+
+    /// Stops waiting for the servers to replace the restored WIT-SVIDs.
+    pub(in crate::workload) fn serve_restored(&self) {
+        for record in self.cache().records.values_mut() {
+            record.awaits_server = false;
+        }
+        self.changed.send_replace(());
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -133,6 +171,7 @@ impl WitSvids {
         let mut cache = self.cache();
         for (entry, result) in results {
             let record = cache.records.entry(entry.id.clone()).or_default();
+            record.awaits_server = false;
             match result {
                 Ok(svid) => {
                     record.svid = Some(Arc::new(svid));

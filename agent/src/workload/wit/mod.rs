@@ -8,7 +8,7 @@
 //! | `message` | the response of `FetchWITSVID` |
 //!
 //! Promises: a valid cached WIT-SVID is served without waiting for a server. One that has expired,
-//! or whose authority is not in the bundle, is never served.
+//! or whose authority is not in the bundle, stays only in the streams that have it, until it is replaced.
 
 mod cache;
 mod message;
@@ -20,4 +20,4 @@ mod tests;
 pub(super) use cache::{Lookup, WitSvids};
 pub(super) use message::message;
 pub(super) use renew::WitRenewer;
-pub(super) use svid::WitSvid;
+pub(super) use svid::{SavedWit, WitSvid};

@@ -10,8 +10,9 @@ use chancery_client::wit::{WitKey, WitKeyError, WitKeyType};
 use chancery_client::{seen, servers};
 use chancery_identity::bundle::{Bundle, JwtAuthority};
 use chancery_identity::jws::Unverified;
+use prost::Message;
 use tonic::{Code, Status};
-use zeroize::Zeroizing;
+use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::acceptance::{Requester, host_ahead};
 use crate::clock::is_before_arrival;
@@ -36,6 +37,62 @@ pub(in crate::workload) struct WitSvid {
     received: (i64, Duration),
     /// What the host's clock showed then. `received` is later if that clock was behind.
     host_time: i64,
+}
+
+/// A [`WitSvid`] in the form that the agent's next process reads.
+#[derive(Message)]
+#[prost(skip_debug)]
+pub(in crate::workload) struct SavedWit {
+    #[prost(string, tag = "1")]
+    pub(super) entry_id: String,
+    #[prost(int64, tag = "2")]
+    created_at: i64,
+    #[prost(string, tag = "3")]
+    spiffe_id: String,
+    #[prost(string, tag = "4")]
+    token: String,
+    /// PKCS#8.
+    #[prost(bytes = "vec", tag = "5")]
+    key: Vec<u8>,
+    #[prost(int64, tag = "6")]
+    expires_at: i64,
+    #[prost(int64, tag = "7")]
+    received_at: i64,
+    /// By the boot clock.
+    #[prost(uint64, tag = "8")]
+    received_seconds: u64,
+}
+
+impl SavedWit {
+    pub(in crate::workload) fn expires_at(&self) -> i64 {
+        self.expires_at
+    }
+
+    /// `None` unless it was signed for `entry`. It is due at once.
+    pub(super) fn restore(&self, entry: &Arc<Entry>) -> Option<WitSvid> {
+        if (&self.spiffe_id, self.created_at) != (&entry.spiffe_id, entry.created_at) {
+            return None;
+        }
+        let (token, key) = (self.token.clone(), WitKey::from_pkcs8(&self.key).ok()?);
+        let entry = Arc::clone(entry);
+        Some(WitSvid {
+            renew_at: i64::MIN,
+            received: (self.received_at, Duration::from_secs(self.received_seconds)),
+            ..WitSvid::new(token, self.expires_at, entry, key, self.received_at).ok()?
+        })
+    }
+}
+
+impl std::fmt::Debug for SavedWit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "WIT-SVID of entry {}", self.entry_id)
+    }
+}
+
+impl Drop for SavedWit {
+    fn drop(&mut self) {
+        self.key.zeroize();
+    }
 }
 
 /// The result for one entry of a request.
@@ -66,6 +123,24 @@ impl WitSvid {
             key,
             entry,
         })
+    }
+
+    pub(super) fn to_saved(&self) -> Option<SavedWit> {
+        Some(SavedWit {
+            entry_id: self.entry.id.clone(),
+            created_at: self.entry.created_at,
+            spiffe_id: self.entry.spiffe_id.clone(),
+            token: self.token.clone(),
+            key: self.key.to_pkcs8().ok()?.to_vec(),
+            expires_at: self.expires_at,
+            received_at: self.received.0,
+            received_seconds: self.received.1.as_secs(),
+        })
+    }
+
+    /// Whether it was signed for an entry with this ID and SPIFFE ID.
+    pub(super) fn is_of(&self, entry: &Entry) -> bool {
+        (&self.entry.id, &self.entry.spiffe_id) == (&entry.id, &entry.spiffe_id)
     }
 
     /// Whether workloads of `entry` may receive it.

@@ -11,15 +11,19 @@ use chancery_client::wit::{WitKey, WitKeyType};
 use chancery_identity::jws;
 use chancery_identity::jwt_svid::{JwtAlgorithm, assemble};
 use futures::FutureExt as _;
+use tokio::sync::watch;
 use tonic::{Code, Status, Streaming};
 
 use super::svid::Signed;
 use super::*;
 use crate::entry::Entry;
-use crate::snapshot::Demand;
+use crate::snapshot::{Demand, Identity};
 use crate::workload::Settings;
-use crate::workload::messages::Refusal;
-use crate::workload::testing::{Host, Server, channel, client, own_selector, request};
+use crate::workload::attest::Attestation;
+use crate::workload::index::LatestIndex;
+use crate::workload::lineup::line_up;
+use crate::workload::messages::{Refusal, StreamKind};
+use crate::workload::testing::{Host, Server, channel, client, own_selector, request, selectors};
 
 const TTL: i64 = 100;
 
@@ -116,6 +120,87 @@ fn plan_of_a_full_cache_keeps_svids_in_use_and_recently_used_ones() {
     assert_eq!(found, ["valid", "valid", "pending"]);
     cache.plan(&host.snapshot(), 0, 1);
     assert_eq!(cache.count(), 1);
+}
+
+#[test]
+fn restore_serves_only_the_svids_of_the_same_entries_and_renews_them() {
+    let before = host(&["a", "b", "deleted"]);
+    let (first, now) = (WitSvids::default(), environment::now());
+    for id in ["a", "b", "deleted"] {
+        let entry = entry(&before, id);
+        let svid = signed(&entry, "old", now).expect("is signed");
+        first.store([(entry, Ok(svid))], now, now);
+    }
+    let after = host(&["a"]).created_at(2).entry("b", &["unix:uid:1"], "");
+    let second = WitSvids::default();
+    second.restore(&first.to_saved(&before.snapshot()), &after.snapshot());
+    assert_eq!(second.count(), 1);
+    assert_eq!(second.plan(&after.snapshot(), 10, now).len(), 1);
+    assert_eq!(lookup(&second, &after, "a", now), "pending");
+    second.serve_restored();
+    let served = [first, second].map(|cache| {
+        match cache.get(&entry(&after, "a"), &after.snapshot().bundle, now) {
+            Lookup::Valid(svid) => (svid.token.clone(), svid.jwk.clone(), svid.expires_at),
+            _ => panic!("is not served"),
+        }
+    });
+    assert!(served[0] == served[1]);
+}
+
+/// The next message of a stream of user 1, whose container engine has not answered. Also returns its identities.
+fn next_message(
+    cache: &WitSvids,
+    host: &Host,
+    (identities, sent): (&[Identity], &[Arc<WitSvid>]),
+) -> (Vec<Identity>, message::WitMessage) {
+    let published = watch::Sender::new(Some(host.snapshot()));
+    let index = LatestIndex::of(published.subscribe()).get();
+    let index = index.expect("is published");
+    let mut attestation = Attestation::from(selectors(&["unix:uid:1"]));
+    attestation.missing.push("docker");
+    let kind = StreamKind::WitSvids(String::new());
+    let lineup = line_up(&kind, &index, &attestation, identities, environment::now());
+    let next = message(cache, &lineup, sent, &index.snapshot.bundle);
+    (lineup.identities, next)
+}
+
+#[test]
+fn message_keeps_the_svids_of_a_stream_until_they_are_replaced_or_refused() {
+    let host = host(&[]).entry("a", &["unix:uid:1"], "");
+    let host = host.entry("b", &["unix:uid:1"], "");
+    let (cache, now) = (WitSvids::default(), environment::now());
+    let sign = |id| {
+        let entry = entry(&host, id);
+        let svid = signed(&entry, "old", now).expect("is signed");
+        cache.store([(entry, Ok(svid))], now, now);
+    };
+    let fail = |code| {
+        let refusal = Refusal(code, String::new());
+        cache.store([(entry(&host, "b"), Err(refusal))], now, now);
+    };
+    let tokens = |svids: &[Arc<WitSvid>]| Vec::from_iter(svids.iter().map(|s| s.token.clone()));
+    sign("a");
+    sign("b");
+    let (identities, first) = next_message(&cache, &host, (&[], &[]));
+    let sent = tokens(&first.svids);
+    assert_eq!(sent.len(), 2);
+    // What the stream has next, and whether a new stream may begin with that.
+    let next = |host: &Host| {
+        let (_, next) = next_message(&cache, host, (&identities, &first.svids));
+        (tokens(&next.svids), next.complete_until.is_some())
+    };
+    cache.discard(&entry(&host, "b"));
+    assert_eq!(next(&host), (sent.clone(), false));
+    fail(Code::Unavailable);
+    assert_eq!(next(&host), (sent.clone(), false));
+    fail(Code::PermissionDenied);
+    assert_eq!(next(&host), (sent[..1].to_vec(), true));
+    // The workload may no longer match the entry, so it must not get this one.
+    sign("b");
+    let undecided = host.clone().entry("b", &["docker:label:pay"], "");
+    assert_eq!(next(&undecided), (sent.clone(), false));
+    let withdrawn = host.clone().entry("b", &["unix:uid:2"], "");
+    assert_eq!(next(&withdrawn), (sent[..1].to_vec(), true));
 }
 
 /// The authority that the fake server signs with, or its error.
