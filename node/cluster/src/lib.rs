@@ -26,6 +26,7 @@ pub mod conditions;
 mod departed;
 pub mod disk;
 mod divergence;
+mod exchange;
 mod fatal;
 pub mod formation;
 mod group_commit;
@@ -424,8 +425,9 @@ impl Consensus {
 
     /// Returns when no quorum has been reached for `limit`.
     async fn quorum_lost_for(&self, limit: Duration) {
-        while self.had_quorum_within(limit) {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+        // Every write waits for this, and a short timer would wake another thread.
+        while let Some(left) = self.since_quorum().and_then(|age| limit.checked_sub(age)) {
+            tokio::time::sleep(left + Duration::from_millis(1)).await;
         }
     }
 

@@ -8,11 +8,13 @@ use chancery_api::chancery::peer::v1 as wire;
 use chancery_raft_store::snapshot::SnapshotFile;
 use chancery_raft_store::types::{PeerNode, Types, Vote};
 use chancery_raft_store::{History, codec};
-use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
-use openraft::network::{RPCOption, RaftNetworkFactory};
+use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -34,6 +36,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A snapshot of openraft, in a file.
 pub(super) type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotFile>;
+
+type AppendResults<'s> = BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>;
 
 /// Creates the connections of one node.
 #[derive(Clone)]
@@ -68,6 +72,14 @@ impl Network {
         wire::Target {
             leader_starts: starts.iter().map(convert::leader_start).collect(),
             ..self.target(to)
+        }
+    }
+
+    /// Sends a request that has only a new commit index. If it is lost, the next heartbeat has that too.
+    async fn announce_commit(&self, to: u64, rpc: AppendEntriesRequest<Types>, limit: Duration) {
+        if self.rollback.may_take_part().is_ok() {
+            let message = convert::append_request(self.target_of_log(to), Vec::new(), &rpc);
+            self.peers.announce_commit(to, message, limit).await;
         }
     }
 }
@@ -157,6 +169,31 @@ impl RaftNetworkV2<Types> for Link {
                 .acknowledged(self.to, rpc.vote, last.index);
         }
         Ok(answer)
+    }
+
+    /// A request without log entries that follows an acknowledged one has only a new commit index. The
+    /// follower does not answer it, and openraft gets no answer, so it confirms no read barrier. A
+    /// heartbeat is the only request of its stream.
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<AppendResults<'s>, RPCError<Types>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        let (network, to, limit) = (self.network.clone(), self.to, option.hard_ttl());
+        let answered = input.enumerate().filter_map(move |(number, rpc)| {
+            let network = network.clone();
+            async move {
+                if number == 0 || !rpc.entries.is_empty() {
+                    return Some(rpc);
+                }
+                network.announce_commit(to, rpc, limit).await;
+                None
+            }
+        });
+        stream_append_sequential(self, answered.boxed(), option)
     }
 
     async fn vote(
@@ -258,7 +295,7 @@ pub(super) fn chunks(
     vote: &Vote,
     history: &History,
     snapshot: &SnapshotFile,
-) -> std::io::Result<futures::stream::BoxStream<'static, wire::SnapshotChunk>> {
+) -> std::io::Result<BoxStream<'static, wire::SnapshotChunk>> {
     let mut file = std::fs::File::open(snapshot.path())?;
     let first = wire::SnapshotChunk {
         target: Some(target),

@@ -18,11 +18,11 @@ use chancery_base::errors::chain;
 use chancery_transport::{ConnectError, PeerTls};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
-use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use super::catch_up::StateChunks;
-use super::peer_keys::PeerKeys;
+use super::exchange::{Exchange, Slot};
+use super::peer_keys::{AddressAndPin, PeerKeys};
 use super::rollback::refuses_as_rolled_back;
 
 /// Largest message between peers. Log entries are read in pieces of 1 MiB, but a single one may
@@ -31,9 +31,6 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// Log entries or proposals of more bytes than this use the connection for bulk data.
 const SMALL_BYTES_MAX: usize = 64 << 10;
-
-/// Interval and time limit of the calls that keep the connection for Raft open.
-const KEEP_OPEN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Metadata key of a refusal: the caller was removed from the cluster.
 pub(super) const REMOVED: &str = "chancery-removed";
@@ -89,6 +86,12 @@ pub enum PeerError {
 /// Calls to peers. Every call ends within `timeout`.
 #[async_trait]
 pub trait PeerTransport: Send + Sync + 'static {
+    /// Prepares for the frequent calls to a peer that has just answered. Call it regularly, on the
+    /// runtime of consensus.
+    fn keep_open(&self, to: u64);
+    /// Raft: send the commit index, in a request without log entries. It gets no answer and may be
+    /// lost.
+    async fn announce_commit(&self, to: u64, m: wire::AppendRequest, timeout: Duration);
     /// Raft: append log entries, or a heartbeat.
     async fn append(
         &self,
@@ -215,9 +218,13 @@ impl Purpose {
 pub struct GrpcPeers {
     tls: PeerTls,
     pins: PeerKeys,
-    channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
-    /// When the next call that keeps the connection for Raft open is due.
-    keep_open_at: Mutex<BTreeMap<u64, Instant>>,
+    channels: Mutex<BTreeMap<(u64, Purpose), Connection>>,
+}
+
+struct Connection {
+    to: AddressAndPin,
+    channel: Channel,
+    exchange: Exchange,
 }
 
 impl GrpcPeers {
@@ -227,28 +234,50 @@ impl GrpcPeers {
             tls,
             pins,
             channels: Mutex::new(BTreeMap::new()),
-            keep_open_at: Mutex::default(),
         }
     }
 
-    fn channels(&self) -> MutexGuard<'_, BTreeMap<(u64, Purpose), (String, Channel)>> {
+    fn channels(&self) -> MutexGuard<'_, BTreeMap<(u64, Purpose), Connection>> {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn channel(&self, node: u64, purpose: Purpose) -> Result<Channel, PeerError> {
-        let (address, pin) = self.pins.find(node).ok_or(PeerError::Unknown(node))?;
+    /// Reads a part of the connection to the present address and key of a member.
+    fn connection<T>(
+        &self,
+        node: u64,
+        purpose: Purpose,
+        part: impl FnOnce(&Connection) -> T,
+    ) -> Result<T, PeerError> {
+        let to = self.pins.find(node).ok_or(PeerError::Unknown(node))?;
         let mut channels = self.channels();
-        if let Some((known, channel)) = channels.get(&(node, purpose))
-            && *known == address
+        if let Some(known) = channels.get(&(node, purpose))
+            && known.to == to
         {
-            return Ok(channel.clone());
+            return Ok(part(known));
         }
+        let (address, pin) = &to;
         let channel = match purpose {
-            Purpose::Bulk | Purpose::Reports => self.tls.bulk_channel(&address, pin),
-            Purpose::Raft | Purpose::Control => self.tls.channel(&address, pin),
+            Purpose::Bulk | Purpose::Reports => self.tls.bulk_channel(address, *pin),
+            Purpose::Raft | Purpose::Control => self.tls.channel(address, *pin),
         };
-        channels.insert((node, purpose), (address, channel.clone()));
-        Ok(channel)
+        let connection = Connection {
+            to,
+            channel,
+            exchange: Exchange::default(),
+        };
+        let part = part(&connection);
+        channels.insert((node, purpose), connection);
+        Ok(part)
+    }
+
+    pub(super) fn channel(&self, node: u64, purpose: Purpose) -> Result<Channel, PeerError> {
+        self.connection(node, purpose, |known| known.channel.clone())
+    }
+
+    /// Room for a call on the stream to a member. Without it, the caller makes a gRPC call.
+    fn slot(&self, node: u64, purpose: Purpose) -> Option<Slot> {
+        let slot = self.connection(node, purpose, |known| known.exchange.reserve());
+        slot.ok().flatten()
     }
 
     /// Closes the connections to former members.
@@ -263,10 +292,7 @@ impl GrpcPeers {
     }
 
     fn raft(&self, node: u64, purpose: Purpose) -> Result<RaftClient<Channel>, PeerError> {
-        let client = RaftClient::new(self.channel(node, purpose)?);
-        Ok(client
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX))
+        self.channel(node, purpose).map(raft_client)
     }
 
     async fn call<T>(
@@ -299,33 +325,6 @@ impl GrpcPeers {
         })
     }
 
-    /// Repeats a status request on the connection for Raft now and then. Followers use that
-    /// connection to each other only after the leader has failed, and opening it then would delay
-    /// the election by two round trips.
-    fn keep_raft_open(&self, node: u64, request: wire::NodeStatusRequest) {
-        let now = Instant::now();
-        let mut due = self
-            .keep_open_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        due.retain(|_, at| *at > now);
-        if due.contains_key(&node) {
-            return;
-        }
-        due.insert(node, now + KEEP_OPEN_INTERVAL);
-        drop(due);
-        if let Ok(mut client) = self.control_for(node, Purpose::Raft) {
-            let request = wire::NodeStatusRequest {
-                with_conditions: false,
-                ..request
-            };
-            // The status request itself reports failures.
-            tokio::spawn(async move {
-                let _ = tokio::time::timeout(KEEP_OPEN_INTERVAL, client.node_status(request)).await;
-            });
-        }
-    }
-
     fn control(&self, node: u64) -> Result<ControlClient<Channel>, PeerError> {
         self.control_for(node, Purpose::Control)
     }
@@ -340,6 +339,12 @@ impl GrpcPeers {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
+}
+
+fn raft_client(channel: Channel) -> RaftClient<Channel> {
+    RaftClient::new(channel)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// A named stream type: the compiler cannot prove that a call with the boxed stream is `Send`.
@@ -390,13 +395,42 @@ pub fn understood<T>(
 
 #[async_trait]
 impl PeerTransport for GrpcPeers {
+    /// Followers use their connection for Raft only after the leader has failed, but opening it then
+    /// would delay the election by two round trips.
+    fn keep_open(&self, to: u64) {
+        for purpose in [Purpose::Raft, Purpose::Control] {
+            let parts = |known: &Connection| (known.channel.clone(), known.exchange.clone());
+            let Ok((channel, exchange)) = self.connection(to, purpose, parts) else {
+                return;
+            };
+            exchange.keep_open(|requests| {
+                Box::pin(async move {
+                    let answers = raft_client(channel).exchange(requests).await?;
+                    Ok(answers.into_inner().boxed())
+                })
+            });
+        }
+    }
+
+    async fn announce_commit(&self, to: u64, m: wire::AppendRequest, timeout: Duration) {
+        match self.slot(to, Purpose::Raft) {
+            Some(slot) => slot.send(m),
+            // The next heartbeat meets the same error.
+            None => _ = self.append(to, m, timeout).await,
+        }
+    }
+
     async fn append(
         &self,
         to: u64,
         m: wire::AppendRequest,
         timeout: Duration,
     ) -> Result<wire::AppendResponse, PeerError> {
-        let mut client = self.raft(to, Purpose::Raft.or_bulk(&m.entries))?;
+        let purpose = Purpose::Raft.or_bulk(&m.entries);
+        if let Some(slot) = self.slot(to, purpose) {
+            return self.call(to, timeout, slot.call(m)).await;
+        }
+        let mut client = self.raft(to, purpose)?;
         self.call(to, timeout, client.append(m)).await
     }
 
@@ -462,7 +496,11 @@ impl PeerTransport for GrpcPeers {
         m: wire::ForwardRequest,
         timeout: Duration,
     ) -> Result<wire::ForwardResponse, PeerError> {
-        let mut client = self.control_for(to, Purpose::Control.or_bulk(&m.proposals))?;
+        let purpose = Purpose::Control.or_bulk(&m.proposals);
+        if let Some(slot) = self.slot(to, purpose) {
+            return self.call(to, timeout, slot.call(m)).await;
+        }
+        let mut client = self.control_for(to, purpose)?;
         self.call(to, timeout, client.forward(m)).await
     }
 
@@ -472,6 +510,9 @@ impl PeerTransport for GrpcPeers {
         m: wire::ReadIndexRequest,
         timeout: Duration,
     ) -> Result<wire::ReadIndexResponse, PeerError> {
+        if let Some(slot) = self.slot(to, Purpose::Control) {
+            return self.call(to, timeout, slot.call(m)).await;
+        }
         self.call(to, timeout, self.control(to)?.read_index(m))
             .await
     }
@@ -482,12 +523,11 @@ impl PeerTransport for GrpcPeers {
         m: wire::NodeStatusRequest,
         timeout: Duration,
     ) -> Result<wire::NodeStatusResponse, PeerError> {
-        // A member that is down gets no second connection.
-        let answer = self
-            .call(to, timeout, self.control(to)?.node_status(m.clone()))
-            .await?;
-        self.keep_raft_open(to, m);
-        Ok(answer)
+        if let Some(slot) = self.slot(to, Purpose::Control) {
+            return self.call(to, timeout, slot.call(m)).await;
+        }
+        self.call(to, timeout, self.control(to)?.node_status(m))
+            .await
     }
 
     async fn hand_over(

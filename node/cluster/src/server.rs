@@ -9,11 +9,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_api::chancery::peer::v1::control_server::Control;
+use chancery_api::chancery::peer::v1::exchange_request::Call;
+use chancery_api::chancery::peer::v1::exchange_response::Answer;
 use chancery_api::chancery::peer::v1::raft_server::Raft as RaftService;
 use chancery_grpc_service::grpc_service;
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::{History, Types, runtime};
-use chancery_transport::{GrpcService, PeerConnection, Services};
+use chancery_transport::{GrpcService, Leaving, PeerConnection, Services};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use openraft::raft::AppendError;
 use tokio::sync::Semaphore;
@@ -26,6 +30,7 @@ use super::absence::Absences;
 use super::barrier::ReadIndexMode;
 use super::catch_up::StateChunks;
 use super::disk::Disk;
+use super::exchange::{self, Callee};
 use super::network::Snapshot;
 use super::peer_keys::PeerKeys;
 use super::peers::REMOVED;
@@ -246,9 +251,59 @@ fn bad(error: convert::WireError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
+/// Answers the calls on one stream with the methods of the peer port.
+struct StreamCallee {
+    server: Arc<PeerServer>,
+    connection: PeerConnection,
+}
+
+impl Callee for StreamCallee {
+    fn refusal(&self) -> Option<Status> {
+        let key = self.connection.remote_spki_sha256();
+        refusal(&self.server.pins, Some(key))
+    }
+
+    fn answer(&self, call: Call) -> BoxFuture<'static, Result<Answer, Status>> {
+        fn on<T>(connection: PeerConnection, message: T) -> Request<T> {
+            let mut request = Request::new(message);
+            request.extensions_mut().insert(connection);
+            request
+        }
+        let (server, from) = (Arc::clone(&self.server), self.connection);
+        Box::pin(async move {
+            let answer = match call {
+                Call::Append(m) => server.append(on(from, m)).await?.map(Answer::Append),
+                Call::Forward(m) => server.forward(on(from, m)).await?.map(Answer::Forward),
+                Call::ReadIndex(m) => server.read_index(on(from, m)).await?.map(Answer::ReadIndex),
+                Call::NodeStatus(m) => {
+                    let status = server.node_status(on(from, m)).await?;
+                    status.map(Answer::NodeStatus)
+                }
+                Call::Cancel(_) => return Err(Status::internal("a cancellation is no call")),
+            };
+            Ok(answer.into_inner())
+        })
+    }
+}
+
 #[grpc_service]
 impl RaftService for PeerServer {
     type CatchUpStream = StateChunks;
+    type ExchangeStream = BoxStream<'static, Result<wire::ExchangeResponse, Status>>;
+
+    async fn exchange(
+        &self,
+        request: Request<Streaming<wire::ExchangeRequest>>,
+    ) -> Result<Response<Self::ExchangeStream>, Status> {
+        let callee = StreamCallee {
+            server: Arc::new(self.clone()),
+            connection: *connection_of(&request)?,
+        };
+        let leaving = request.extensions().get::<Leaving>().cloned();
+        let leaving = Box::pin(async move { leaving.unwrap_or_default().told().await });
+        let requests = request.into_inner().boxed();
+        Ok(Response::new(exchange::answers(callee, requests, leaving)))
+    }
 
     async fn append(
         &self,

@@ -133,7 +133,7 @@ impl Members {
             asked.extend(self.pins.reported());
             asked.remove(&self.consensus.me());
             self.consensus.inner.network.health.retain(&asked);
-            let answers = asked.iter().map(|id| self.ask(*id, false));
+            let answers = asked.iter().map(|id| self.ask_and_keep_open(*id));
             let answers = futures::future::join_all(answers).await;
             let reachable = others
                 .iter()
@@ -161,6 +161,13 @@ impl Members {
                 tokio::time::sleep_until(began + ASK_AGAIN).await;
             }
         }
+    }
+
+    /// A member that is down gets no further connections.
+    async fn ask_and_keep_open(&self, id: u64) -> Option<()> {
+        self.ask(id, false).await?;
+        self.consensus.inner.network.peers.keep_open(id);
+        Some(())
     }
 
     /// Requests the status of a member; `None` if it did not answer.

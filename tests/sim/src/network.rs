@@ -319,6 +319,29 @@ impl SimPeers {
         self.call(to, timeout, serve).await
     }
 
+    /// Shows the observer a leader's request now, and the follower's answer when it is given.
+    fn serve_append(&self, to: u64, m: wire::AppendRequest) -> Serve<wire::AppendResponse> {
+        let (from, observer) = (self.me, self.network.observer.clone());
+        observer.see(&Event::Led {
+            node: from,
+            request: &m,
+        });
+        Arc::new(move |server| {
+            let (request, observer) = (m.clone(), observer.clone());
+            Box::pin(async move {
+                let answer = server
+                    .append(Self::request(from, to, request.clone()))
+                    .await?;
+                observer.see(&Event::Appended {
+                    node: to,
+                    request: &request,
+                    answer: answer.get_ref(),
+                });
+                Ok(answer)
+            })
+        })
+    }
+
     /// Whether the network loses the end of the next snapshot.
     fn tears_snapshot(&self) -> bool {
         let is_torn = {
@@ -357,31 +380,23 @@ fn body_of(chunks: &[wire::SnapshotChunk], torn: bool) -> Bytes {
 
 #[async_trait]
 impl PeerTransport for SimPeers {
+    /// Each message travels by itself.
+    fn keep_open(&self, _: u64) {}
+
+    async fn announce_commit(&self, to: u64, m: wire::AppendRequest, timeout: Duration) {
+        if self.pins.find(to).is_some() {
+            let (serve, nobody) = (self.serve_append(to, m), Answer::default());
+            self.network.send((self.me, to), timeout, serve, nobody);
+        }
+    }
+
     async fn append(
         &self,
         to: u64,
         m: wire::AppendRequest,
         timeout: Duration,
     ) -> Result<wire::AppendResponse, PeerError> {
-        let (from, observer) = (self.me, self.network.observer.clone());
-        observer.see(&Event::Led {
-            node: from,
-            request: &m,
-        });
-        let serve: Serve<wire::AppendResponse> = Arc::new(move |server| {
-            let (request, observer) = (m.clone(), observer.clone());
-            Box::pin(async move {
-                let answer = server
-                    .append(Self::request(from, to, request.clone()))
-                    .await?;
-                observer.see(&Event::Appended {
-                    node: to,
-                    request: &request,
-                    answer: answer.get_ref(),
-                });
-                Ok(answer)
-            })
-        });
+        let serve = self.serve_append(to, m);
         self.call(to, timeout, serve).await
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_base::environment::until_next;
 use chancery_conditions::catalogue::consensus::{DISK_CHECK_FAILING, DISK_STALLED};
 use chancery_raft_store::store::Store;
 
@@ -11,8 +12,10 @@ use super::{Disk, Reserve};
 use crate::Consensus;
 use crate::status::Members;
 
-/// How often the duration of the current write is checked.
+/// How often the duration of the current write is checked, once it has been noticed.
 const STALL_INTERVAL: Duration = Duration::from_millis(50);
+/// A write is noticed within this time. Most have ended by then, and wake nobody.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often free space is measured.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 /// A measurement that takes longer counts as hanging.
@@ -60,10 +63,12 @@ async fn watch_writes(disk: &Disk, consensus: &Consensus) {
             }
             _ => {}
         }
+        let mut pause = STALL_INTERVAL;
         if current.is_none() {
             writes.begun().await;
+            pause = until_next(&**consensus.clock(), NOTICE_INTERVAL).min(disk.inner.stall_limit);
         }
-        tokio::time::sleep(STALL_INTERVAL).await;
+        tokio::time::sleep(pause).await;
     }
 }
 
