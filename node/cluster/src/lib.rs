@@ -30,6 +30,7 @@ mod exchange;
 mod fatal;
 pub mod formation;
 mod group_commit;
+mod leader_stop;
 pub mod left_behind;
 mod majority;
 mod member_conditions;
@@ -141,6 +142,7 @@ struct Inner {
     appends: group_commit::Sender<Append>,
     role_changes: watch::Receiver<()>,
     timers: Timers,
+    leader_stop: leader_stop::LeaderStop,
     /// Each voter's clock minus this node's boot time, in milliseconds, from its last status.
     voters_clocks: Mutex<BTreeMap<u64, i64>>,
     supported_levels: upgrade::SupportedLevels,
@@ -351,6 +353,7 @@ impl Consensus {
             appends,
             role_changes,
             timers,
+            leader_stop: leader_stop::LeaderStop::default(),
             voters_clocks: Mutex::default(),
             supported_levels: upgrade::SupportedLevels::default(),
             contacts,
@@ -361,6 +364,7 @@ impl Consensus {
         };
         runtime::spawn(consensus.clone().watch_leadership());
         runtime::spawn(consensus.clone().run_timers());
+        runtime::spawn(consensus.clone().watch_leader_stop());
         runtime::spawn(consensus.clone().run_appends(queue));
         Ok(consensus)
     }

@@ -3,6 +3,7 @@
 //! [`PeerTransport`] has two implementations: [`GrpcPeers`], and the network of the simulation.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
@@ -15,7 +16,7 @@ use chancery_api::chancery::peer::v1::control_client::ControlClient;
 use chancery_api::chancery::peer::v1::custody_client::CustodyClient;
 use chancery_api::chancery::peer::v1::raft_client::RaftClient;
 use chancery_base::errors::chain;
-use chancery_transport::{ConnectError, PeerTls};
+use chancery_transport::{ConnectError, PeerTls, PinPolicy};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use tonic::transport::Channel;
@@ -99,6 +100,8 @@ pub trait PeerTransport: Send + Sync + 'static {
         m: wire::AppendRequest,
         timeout: Duration,
     ) -> Result<wire::AppendResponse, PeerError>;
+    /// Whether the peer's host refuses a new connection: nothing listens on the port.
+    async fn refuses_connection(&self, to: u64, timeout: Duration) -> bool;
     /// Raft: request a vote.
     async fn vote(
         &self,
@@ -434,6 +437,18 @@ impl PeerTransport for GrpcPeers {
         self.call(to, timeout, client.append(m)).await
     }
 
+    async fn refuses_connection(&self, to: u64, timeout: Duration) -> bool {
+        let Some((address, pin)) = self.pins.find(to) else {
+            return false;
+        };
+        let connect = self.tls.connect(&address, PinPolicy::Exactly(pin));
+        matches!(
+            tokio::time::timeout(timeout, connect).await,
+            Ok(Err(ConnectError::Unreachable { source, .. }))
+                if source.kind() == ErrorKind::ConnectionRefused
+        )
+    }
+
     async fn vote(
         &self,
         to: u64,
@@ -624,5 +639,10 @@ mod tests {
         assert!(matches!(answer, Err(PeerError::NotConnected { .. })));
         let kept = slow.map(|key| peers.channels().contains_key(&key));
         assert_eq!(kept, [false, false, true]);
+
+        assert!(peers.refuses_connection(1, Duration::from_secs(30)).await);
+        // Like the port of a process that is suspended.
+        let _silent = closed.listen(1).unwrap();
+        assert!(!peers.refuses_connection(1, Duration::from_millis(50)).await);
     }
 }

@@ -19,7 +19,7 @@ use chancery_transport::{GrpcService, Leaving, PeerConnection, Services};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
-use openraft::raft::AppendError;
+use openraft::raft::{AppendError, VoteResponse};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::body::Body;
@@ -82,6 +82,11 @@ impl PeerServer {
         target: Option<&wire::Target>,
     ) -> Result<u64, Status> {
         self.check_target(connection_of(request)?, target)
+    }
+
+    /// Records that a stream from `node` to this node has ended. Its process may have ended too.
+    pub fn stream_closed(&self, node: u64) {
+        self.consensus.stream_closed(node);
     }
 
     /// Checks a candidate and returns its request.
@@ -255,6 +260,16 @@ fn bad(error: convert::WireError) -> Status {
 struct StreamCallee {
     server: Arc<PeerServer>,
     connection: PeerConnection,
+    /// The member with the key of the connection.
+    caller: Option<u64>,
+}
+
+impl Drop for StreamCallee {
+    fn drop(&mut self) {
+        if let Some(caller) = self.caller {
+            self.server.stream_closed(caller);
+        }
+    }
 }
 
 impl Callee for StreamCallee {
@@ -295,9 +310,11 @@ impl RaftService for PeerServer {
         &self,
         request: Request<Streaming<wire::ExchangeRequest>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
+        let connection = *connection_of(&request)?;
         let callee = StreamCallee {
             server: Arc::new(self.clone()),
-            connection: *connection_of(&request)?,
+            connection,
+            caller: self.pins.member_with(connection.remote_spki_sha256()),
         };
         let leaving = request.extensions().get::<Leaving>().cloned();
         let leaving = Box::pin(async move { leaving.unwrap_or_default().told().await });
@@ -336,7 +353,13 @@ impl RaftService for PeerServer {
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteResponse>, Status> {
         let rpc = self.candidate(&request)?;
-        let answer = self.consensus.inner.raft.vote(rpc).await.map_err(fatal)?;
+        let is_transfer = rpc.leadership_transfer_from.is_some();
+        let answer = if !is_transfer && self.consensus.has_renewed_lease(rpc.vote.leader_id.node_id)
+        {
+            VoteResponse::<Types>::new(self.consensus.stored_vote(), None, false)
+        } else {
+            self.consensus.inner.raft.vote(rpc).await.map_err(fatal)?
+        };
         self.consensus.inner.network.rollback.may_take_part()?;
         Ok(Response::new(convert::vote_response(&answer)))
     }
@@ -346,7 +369,7 @@ impl RaftService for PeerServer {
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteResponse>, Status> {
         let rpc = self.candidate(&request)?;
-        let stored = self.consensus.stored_vote();
+        let (stored, candidate) = (self.consensus.stored_vote(), rpc.vote.leader_id.node_id);
         let mut answer = self
             .consensus
             .inner
@@ -356,6 +379,7 @@ impl RaftService for PeerServer {
             .map_err(fatal)?;
         // The request arrived while a vote was being stored. That election is not over, only slow.
         answer.vote_granted &= answer.vote.leader_id == stored.leader_id;
+        answer.vote_granted &= !self.consensus.has_renewed_lease(candidate);
         Ok(Response::new(convert::vote_response(&answer)))
     }
 

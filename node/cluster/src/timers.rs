@@ -40,6 +40,8 @@ pub(super) struct Timers {
     quiet_until: Mutex<Instant>,
     /// Notified when `quiet_until` moves back.
     hurried: Notify,
+    /// When the latest message from a leader arrived.
+    heard_at: Mutex<Option<Instant>>,
     /// False while this node must not start elections.
     is_candidate: AtomicBool,
     /// The last transfer of leadership that this node began.
@@ -62,6 +64,7 @@ impl Timers {
             election,
             quiet_until: Mutex::new(Instant::now()),
             hurried: Notify::new(),
+            heard_at: Mutex::default(),
             is_candidate: AtomicBool::new(true),
             transfer: Mutex::default(),
         }
@@ -69,7 +72,7 @@ impl Timers {
 
     /// Followers refuse votes for this long after a message from the leader. It must end before the
     /// first of them starts an election.
-    fn lease(&self) -> Duration {
+    pub(super) fn lease(&self) -> Duration {
         (self.election.0 + self.election.1).saturating_sub(self.heartbeat / 5)
     }
 
@@ -100,6 +103,19 @@ impl Timers {
         let mut until = self.quiet_until();
         // Messages may be answered in another order than they arrived.
         *until = (*until).max(at + self.election.1);
+        let mut heard_at = lock(&self.heard_at);
+        *heard_at = (*heard_at).max(Some(at));
+    }
+
+    /// When the latest message from a leader arrived, if that was after `at`.
+    pub(super) fn heard_after(&self, at: Instant) -> Option<Instant> {
+        let heard_at = *lock(&self.heard_at);
+        heard_at.filter(|heard| *heard > at)
+    }
+
+    /// Whether this node may start elections.
+    pub(super) fn is_candidate(&self) -> bool {
+        self.is_candidate.load(Ordering::Relaxed)
     }
 
     /// Leaves time for the election that changed this node's vote. The voters, and then the winner,
@@ -209,9 +225,8 @@ impl Consensus {
                 let is_alone = voters.eq([metrics.id]);
                 (metrics.state == ServerState::Leader, metrics.vote, is_alone)
             };
-            let ends_transfer = leads
-                && timers.check_transfer(vote.leader_id.term)
-                && timers.is_candidate.load(Ordering::Relaxed);
+            let ends_transfer =
+                leads && timers.check_transfer(vote.leader_id.term) && timers.is_candidate();
             if ends_transfer != raft.runtime_config().is_elect_enabled() {
                 raft.runtime_config().elect(ends_transfer);
                 if ends_transfer {
@@ -240,7 +255,7 @@ impl Consensus {
                 until_next(&**self.clock(), timers.heartbeat)
             } else {
                 if is_alone || timers.until_election(countdown).is_zero() {
-                    if !is_elected_alone && timers.is_candidate.load(Ordering::Relaxed) {
+                    if !is_elected_alone && timers.is_candidate() {
                         // With a pre-vote, unless there is no other voter. Learners ignore it.
                         sent = raft.trigger().elect(!is_alone).await;
                         is_elected_alone = is_alone;

@@ -87,7 +87,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     let cluster = cluster(file);
     let raft = Raft {
         profile: file.or("raft.profile", one_of(&["lan", "wan"]), "\"lan\"",
-            "Raft timers. `lan`: the leader sends a heartbeat every 250 ms, and the others elect a new leader 750 to 900 ms after the last one. `wan`: ten times as long. `lan` also suits [voters in several regions](guides/regions.md#latency-and-bandwidth). Must be the same on every server."),
+            "Raft timers. `lan`: the leader sends a heartbeat every 250 ms, and the others elect a new leader 750 to 900 ms after the last one, or after about 100 ms if its process has ended. `wan`: ten times as long. `lan` also suits [voters in several regions](guides/regions.md#latency-and-bandwidth). Must be the same on every server."),
         snapshot_after_entries: file.or("raft.snapshot_after_entries", integer(100, 10_000_000), "20000",
             "Number of log entries after which the next snapshot is taken."),
         entries_kept_after_snapshot: file.or("raft.entries_kept_after_snapshot", integer(0, 10_000_000), "5000",

@@ -51,6 +51,7 @@ met! {
     SnapshotTorn: "snapshots torn on the way",
     LogPurged: "logs purged",
     Partitioned: "partitions",
+    Rejected: "partitions that reset and refuse connections",
     CutOneWay: "one-way partitions",
     MessageLost: "messages lost",
     MessageTwice: "messages delivered twice",

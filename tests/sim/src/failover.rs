@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::network::LinkQuality;
 use crate::run::End;
 use crate::workload::create_entry;
 use crate::world::{Stuck, World};
@@ -38,8 +39,13 @@ pub enum Slow {
 /// What happens to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leader {
-    /// It is killed.
+    /// Its process is killed, which closes its connections.
     Killed,
+    /// Its machine loses power, so the others notice only that it is silent.
+    PoweredOff,
+    /// A firewall resets and refuses its connections with one follower after the other, while messages are
+    /// delayed: first without writes, then with them.
+    RejectedByEachFollower,
     /// Nobody can call it, but its own calls work.
     Firewalled,
     /// It receives ten writes.
@@ -72,8 +78,20 @@ pub async fn run(world: &Arc<World>, founders: u64, scenario: Scenario) -> Resul
     }
     // The follower before the leader.
     let follower = (leader + founders - 2) % founders + 1;
+    let failed_at = world.executor().now();
+    let end = |node| -> Result<End, Stuck> {
+        Ok(End::FailedOver {
+            terms: term(world, node)? - before,
+            pause: world.executor().now() - failed_at,
+        })
+    };
     match scenario.leader {
         Leader::Killed => world.kill(leader),
+        Leader::PoweredOff => _ = world.cut_power(leader),
+        Leader::RejectedByEachFollower => {
+            reject_each_follower(world, leader, founders).await?;
+            return end(leader);
+        }
         Leader::Firewalled => world.network().firewall(leader),
         Leader::HandsOverInVain => {
             let others = (1..=founders).filter(|id| ![leader, follower].contains(id));
@@ -88,8 +106,7 @@ pub async fn run(world: &Arc<World>, founders: u64, scenario: Scenario) -> Resul
                 .within(node.group, async move { node.consensus.step_down().await })
                 .await;
             world.write(leader, create_entry("after"), LIMIT).await?;
-            let terms = term(world, leader)? - before;
-            return Ok(End::FailedOver { terms });
+            return end(leader);
         }
         Leader::Busy => {
             for number in 0..10 {
@@ -114,8 +131,30 @@ pub async fn run(world: &Arc<World>, founders: u64, scenario: Scenario) -> Resul
     if scenario.write_ms.1 <= 2_000 {
         world.write(follower, create_entry("after"), LIMIT).await?;
     }
-    let terms = term(world, follower)? - before;
-    Ok(End::FailedOver { terms })
+    end(follower)
+}
+
+/// A follower that was rejected earlier must refuse its vote to the next one, although it gave up its lease.
+async fn reject_each_follower(world: &World, leader: u64, founders: u64) -> Result<(), Stuck> {
+    world.network().set_quality(LinkQuality {
+        delay_ms: 60,
+        ..LinkQuality::FAIR
+    });
+    // Without writes, the rejected follower's log is long enough for it to be elected.
+    for writes in [0, 3] {
+        for follower in (1..=founders).filter(|id| *id != leader) {
+            world.network().reject(leader, follower);
+            for number in 0..writes {
+                let entry = create_entry(&format!("e{follower}-{number}"));
+                world.write(leader, entry, LIMIT).await?;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            world.network().mend();
+            // Time for a heartbeat.
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    }
+    Ok(())
 }
 
 fn term(world: &World, node: u64) -> Result<u64, Stuck> {

@@ -126,14 +126,23 @@ fn all_down(world: &Arc<World>, machines: &[u64], random: &mut Random) {
 }
 
 fn isolate(world: &Arc<World>, id: u64, machines: &[u64], random: &mut Random) {
-    world.observer().met(Met::Partitioned);
+    // The others then take a running node for a stopped one, and give up its lease.
+    let rejects = random.chance(400);
+    world.observer().met(match rejects {
+        true => Met::Rejected,
+        false => Met::Partitioned,
+    });
     for other in machines {
         // Sometimes one of the other nodes can still reach it.
         if *other == id || random.chance(150) {
             continue;
         }
-        world.network().cut(id, *other);
-        world.network().cut(*other, id);
+        if rejects {
+            world.network().reject(id, *other);
+        } else {
+            world.network().cut(id, *other);
+            world.network().cut(*other, id);
+        }
     }
     later(world, random.between(200, 3_000), |world| {
         world.network().mend()

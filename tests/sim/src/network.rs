@@ -83,6 +83,8 @@ struct State {
     endpoints: BTreeMap<u64, Endpoint>,
     /// Cut connections: sender and receiver.
     cut: BTreeSet<(u64, u64)>,
+    /// Pairs of nodes between which a firewall rejects connections, in both orders.
+    rejected: BTreeSet<(u64, u64)>,
     /// A node that receives answers, but no requests.
     firewalled: Option<u64>,
     quality: LinkQuality,
@@ -120,6 +122,7 @@ impl Network {
             state: Arc::new(Mutex::new(State {
                 endpoints: BTreeMap::new(),
                 cut: BTreeSet::new(),
+                rejected: BTreeSet::new(),
                 firewalled: None,
                 quality: LinkQuality::FAIR,
                 random,
@@ -146,6 +149,37 @@ impl Network {
         self.state().endpoints.remove(&node);
     }
 
+    /// Closes the connections of a node, as the kernel does when its process ends.
+    pub fn close_connections(&self, node: u64) {
+        let others: Vec<u64> = self.state().endpoints.keys().copied().collect();
+        for other in others {
+            self.close(node, other);
+        }
+    }
+
+    /// Resets the connections between two nodes and refuses new ones. To each of them, it looks as if the
+    /// other's process had ended.
+    pub fn reject(&self, one: u64, other: u64) {
+        for (from, to) in [(one, other), (other, one)] {
+            self.state().rejected.insert((from, to));
+            self.close(from, to);
+        }
+    }
+
+    /// Lets `to` notice that the stream from `from` has ended.
+    fn close(&self, from: u64, to: u64) {
+        let (delay, arrives) = self.way(from, to);
+        // After the messages that are under way, unless they are late.
+        let delay = delay + Duration::from_millis(self.state().quality.delay_ms + 1);
+        let endpoint = self.state().endpoints.get(&to).cloned();
+        if let Some(Endpoint { group, server, .. }) = endpoint.filter(|_| arrives) {
+            self.executor.spawn(group, async move {
+                sleep(delay).await;
+                server.stream_closed(from);
+            });
+        }
+    }
+
     /// Cuts the connection in one direction.
     pub fn cut(&self, from: u64, to: u64) {
         self.state().cut.insert((from, to));
@@ -158,7 +192,9 @@ impl Network {
 
     /// Restores all connections.
     pub fn mend(&self) {
-        self.state().cut.clear();
+        let mut state = self.state();
+        state.cut.clear();
+        state.rejected.clear();
     }
 
     /// Sets the quality of the connections.
@@ -228,12 +264,13 @@ impl Network {
                 sleep(timeout).await;
                 return;
             }
+            let is_rejected = network.state().rejected.contains(&(from, to));
             let endpoint = network.state().endpoints.get(&to).cloned();
             let Some(Endpoint {
                 group,
                 server,
                 pins,
-            }) = endpoint
+            }) = endpoint.filter(|_| !is_rejected)
             else {
                 let why = "connection refused".to_owned();
                 network.reply(
@@ -398,6 +435,13 @@ impl PeerTransport for SimPeers {
     ) -> Result<wire::AppendResponse, PeerError> {
         let serve = self.serve_append(to, m);
         self.call(to, timeout, serve).await
+    }
+
+    async fn refuses_connection(&self, to: u64, timeout: Duration) -> bool {
+        let connected = self.pass(to, (), timeout, |_, _| {
+            Box::pin(async { Ok(Response::new(())) })
+        });
+        matches!(connected.await, Err(PeerError::NotConnected { .. }))
     }
 
     async fn vote(

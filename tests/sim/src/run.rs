@@ -84,6 +84,8 @@ pub enum End {
     FailedOver {
         /// Number of terms that this took.
         terms: u64,
+        /// Time from the failure until a write had succeeded again.
+        pause: Duration,
     },
 }
 

@@ -363,6 +363,12 @@ impl World {
 
     /// Kills the process on a machine at once, as SIGKILL does.
     pub fn kill(&self, id: u64) {
+        self.halt(id);
+        self.network.close_connections(id);
+    }
+
+    /// Ends the process on a machine. The other nodes get no notice.
+    fn halt(&self, id: u64) {
         let group = {
             let mut machines = self.machines();
             let Some(machine) = machines.get_mut(&id) else {
@@ -381,7 +387,7 @@ impl World {
 
     /// Cuts the power of a machine. Returns how many batches its disk lost.
     pub fn cut_power(&self, id: u64) -> usize {
-        self.kill(id);
+        self.halt(id);
         let mut random = self.random().fork();
         let disk = self.machines().get(&id).map(|machine| machine.disk.clone());
         disk.map_or(0, |disk| disk.lose_power(&mut random))
@@ -599,7 +605,7 @@ impl World {
     pub fn end(&self) {
         let ids: Vec<u64> = self.machines().keys().copied().collect();
         for id in ids {
-            self.kill(id);
+            self.halt(id);
         }
         self.executor.end();
     }

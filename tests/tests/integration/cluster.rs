@@ -15,7 +15,7 @@ use chancery_tests::tls::{connect, connect_admin};
 use tokio::sync::Barrier;
 use tonic::Code;
 
-use crate::disks::node::gone;
+use crate::disks::node::{gone, leader_and_others};
 
 const KILL: i32 = 9;
 const STOP: i32 = 19;
@@ -617,4 +617,31 @@ async fn first_node_killed_during_bootstrap_completes_it_at_next_start() -> anyh
         cluster.restart(&id, &[])?;
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn followers_of_a_killed_leader_do_not_wait_for_the_election_timeout() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Options {
+        keys: "memory",
+        ..Options::default()
+    })?;
+    // The leader's streams may not be open yet, and on a busy machine the timeout may come first.
+    for round in 0..5 {
+        let (leader, others) = leader_and_others(&cluster).await?;
+        cluster.signal(&leader.id, KILL)?;
+        gone(leader.pid).await?;
+        eventually("a write after the failover", LIMIT, || async {
+            let entry = cluster.entry("/host", &format!("/after/{round}"));
+            Ok(Some(cluster.create(&others[0], vec![entry]).await?))
+        })
+        .await?;
+        for node in &others {
+            if std::fs::read_to_string(&node.log)?.contains("not waiting for the election timeout")
+            {
+                return Ok(());
+            }
+        }
+        cluster.restart(&leader.id, &[])?;
+    }
+    anyhow::bail!("no follower noticed it:\n{}", cluster.logs())
 }
