@@ -10,6 +10,7 @@ use std::time::Duration;
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_api::chancery::peer::v1::bootstrap_client::BootstrapClient;
 use chancery_api::chancery::peer::v1::control_client::ControlClient;
+use chancery_base::environment::until_next;
 use chancery_base::errors::chain;
 use chancery_raft_store::model::Member;
 use chancery_transport::{PeerTls, PinPolicy};
@@ -118,7 +119,7 @@ impl MemberFinder {
     /// While there is no quorum, looks for members at the addresses in `listed`. Never returns.
     pub async fn search(self, listed: Vec<String>) {
         loop {
-            tokio::time::sleep(SEARCH_INTERVAL).await;
+            tokio::time::sleep(until_next(&**self.consensus.clock(), SEARCH_INTERVAL)).await;
             if self.consensus.had_quorum_within(WITHOUT_QUORUM) {
                 continue;
             }

@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use chancery_base::environment::until_next;
 use chancery_raft_store::model::Member;
 use chancery_transport::PeerTls;
 
@@ -45,7 +46,7 @@ pub async fn left_behind(
     tls: PeerTls,
 ) -> LeftBehind {
     loop {
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(until_next(&**consensus.clock(), ASK_EVERY)).await;
         // Only a barrier proves a quorum: a restarted leader believes at first that it leads.
         if barriers.age().is_some_and(|age| age <= UNHEARD) {
             continue;

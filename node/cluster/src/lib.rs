@@ -589,6 +589,17 @@ impl Consensus {
         let _ = tokio::time::timeout(limit, changed).await;
     }
 
+    /// Returns when this node believes that it leads.
+    async fn until_leader(&self) {
+        let mut changes = self.role_changes();
+        while !self.is_leader() {
+            if changes.changed().await.is_err() {
+                // The core has stopped.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     /// Runs `task` each time this node becomes the leader, and cancels it when the node no longer
     /// leads. Never returns.
     pub async fn while_leader<F: Future<Output = ()>>(self, task: impl Fn() -> F) {

@@ -23,8 +23,6 @@ use super::status::Members;
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Planning interval otherwise. Changes of records trigger it as well.
 const SETTLED_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a follower checks whether it leads. Changes of leadership trigger it as well.
-const FOLLOWER_INTERVAL: Duration = Duration::from_secs(5);
 /// A learner at most this many log entries behind has caught up.
 const CAUGHT_UP: u64 = 100;
 /// Time limit of a step; then it is planned again. A proposal from an earlier term of this leader
@@ -250,11 +248,9 @@ impl Consensus {
     pub async fn drive_membership(self, members: Members) {
         let mut offered_since = None;
         loop {
-            let seen = self.leadership();
             if !self.is_leader() {
                 offered_since = None;
-                self.leadership_changed(seen, FOLLOWER_INTERVAL).await;
-                continue;
+                self.until_leader().await;
             }
             let mut changes = self.registry().subscribe_to_cluster();
             self.yield_to_a_better_clock().await;

@@ -309,6 +309,13 @@ impl Members {
             .cloned()
     }
 
+    /// Whether the latest status of any member says that it cannot call this node.
+    pub(super) fn is_reported_unreachable(&self) -> bool {
+        let me = self.consensus.me();
+        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.values().any(|s| s.status.unreachable.contains(&me))
+    }
+
     /// The region that a member reported last; empty if it has none or has not answered yet.
     pub(super) fn region_of(&self, id: u64) -> String {
         if id == self.consensus.me() {

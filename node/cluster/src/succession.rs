@@ -29,13 +29,7 @@ impl Members {
     pub(super) async fn yield_to_healthier_voters(self) {
         let consensus = &self.consensus;
         loop {
-            if !consensus.is_leader() {
-                let seen = consensus.leadership();
-                consensus
-                    .leadership_changed(seen, Duration::from_secs(1))
-                    .await;
-                continue;
-            }
+            consensus.until_leader().await;
             tokio::time::sleep(until_next(&**consensus.clock(), consensus.heartbeat())).await;
             if self.due_hand_over().is_none() {
                 continue;
@@ -71,6 +65,11 @@ impl Members {
             .writes
             .current()
             .filter(|_| consensus.disk().is_stalled());
+        let own_write = stall.unwrap_or_else(|| consensus.inner.writes.best());
+        // The usual case, in which `decide` finds no reason.
+        if own_write < SLOW_WRITE && !self.is_reported_unreachable() {
+            return None;
+        }
         let caught_up = consensus.caught_up();
         let mut voters = BTreeMap::new();
         for (id, seen) in self.latest_answers() {
@@ -88,7 +87,7 @@ impl Members {
         }
         let own = Voter {
             can_lead: false,
-            write: stall.unwrap_or_else(|| consensus.inner.writes.best()),
+            write: own_write,
             unreachable: Vec::new(),
         };
         voters.insert(consensus.me(), own);

@@ -40,6 +40,8 @@ pub(super) struct Timers {
     quiet_until: Mutex<Instant>,
     /// Notified when `quiet_until` moves back.
     hurried: Notify,
+    /// Notified when a message from the leader delays the election.
+    delayed: Notify,
     /// When the latest message from a leader arrived.
     heard_at: Mutex<Option<Instant>>,
     /// False while this node must not start elections.
@@ -64,6 +66,7 @@ impl Timers {
             election,
             quiet_until: Mutex::new(Instant::now()),
             hurried: Notify::new(),
+            delayed: Notify::new(),
             heard_at: Mutex::default(),
             is_candidate: AtomicBool::new(true),
             transfer: Mutex::default(),
@@ -105,6 +108,7 @@ impl Timers {
         *until = (*until).max(at + self.election.1);
         let mut heard_at = lock(&self.heard_at);
         *heard_at = (*heard_at).max(Some(at));
+        self.delayed.notify_one();
     }
 
     /// When the latest message from a leader arrived, if that was after `at`.
@@ -154,6 +158,19 @@ impl Timers {
     fn until_election(&self, countdown: Countdown) -> Duration {
         let begins = countdown.since.max(*self.quiet_until());
         (begins + countdown.timeout).saturating_duration_since(Instant::now())
+    }
+
+    /// Returns when the next election is due. Each message from the leader replaces the timer while the
+    /// thread runs anyway, so the timer never wakes a follower that has a leader.
+    async fn election_due(&self, countdown: Countdown) {
+        loop {
+            let left = self.until_election(countdown);
+            tokio::select! {
+                biased;
+                () = tokio::time::sleep(left) => return,
+                () = self.delayed.notified() => {}
+            }
+        }
     }
 }
 
@@ -249,31 +266,29 @@ impl Consensus {
             }
             is_elected_alone &= is_alone && !leads && vote.leader_id.node_id == self.me();
             let mut sent = Ok(());
-            let pause = if leads {
+            if leads {
                 sent = raft.trigger().heartbeat().await;
-                // At most one interval, together with other periodic tasks.
-                until_next(&**self.clock(), timers.heartbeat)
-            } else {
-                if is_alone || timers.until_election(countdown).is_zero() {
-                    if !is_elected_alone && timers.is_candidate() {
-                        // With a pre-vote, unless there is no other voter. Learners ignore it.
-                        sent = raft.trigger().elect(!is_alone).await;
-                        is_elected_alone = is_alone;
-                    }
-                    countdown = timers.countdown();
+            } else if is_alone || timers.until_election(countdown).is_zero() {
+                if !is_elected_alone && timers.is_candidate() {
+                    // With a pre-vote, unless there is no other voter. Learners ignore it.
+                    sent = raft.trigger().elect(!is_alone).await;
+                    is_elected_alone = is_alone;
                 }
-                timers.until_election(countdown)
-            };
+                countdown = timers.countdown();
+            }
             if sent.is_err() {
                 return;
             }
+            // At most one interval, together with other periodic tasks.
+            let next_heartbeat = until_next(&**self.clock(), timers.heartbeat);
             tokio::select! {
                 biased;
                 changed = changes.changed() => if changed.is_err() {
                     return;
                 },
                 () = timers.hurried.notified() => {}
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(next_heartbeat), if leads => {}
+                () = timers.election_due(countdown), if !leads => {}
             }
         }
     }
@@ -306,6 +321,24 @@ mod tests {
         assert_eq!(timers.until_election(countdown), ms(450) + timeout);
         tokio::time::advance(ms(900)).await;
         assert!(timers.until_election(countdown).is_zero());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn election_due_does_not_return_while_heartbeats_arrive() {
+        let (timers, began) = (timers(), Instant::now());
+        let countdown = timers.countdown();
+        let due = async {
+            timers.election_due(countdown).await;
+            began.elapsed()
+        };
+        let heartbeats = async {
+            for _ in 0..8 {
+                tokio::time::sleep(ms(250)).await;
+                timers.heard_leader(Instant::now());
+            }
+        };
+        let (after, ()) = tokio::join!(due, heartbeats);
+        assert_eq!(after, ms(2_000 + 450) + countdown.timeout);
     }
 
     #[tokio::test(start_paused = true)]

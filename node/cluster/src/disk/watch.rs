@@ -78,10 +78,11 @@ async fn watch_space(
     consensus: &Consensus,
     members: &Members,
 ) {
-    let mut ticks = tokio::time::interval(SPACE_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut is_first = true;
     loop {
-        ticks.tick().await;
+        if !std::mem::take(&mut is_first) {
+            tokio::time::sleep(until_next(&**consensus.clock(), SPACE_INTERVAL)).await;
+        }
         let (disk_, store_) = (disk.clone(), Arc::clone(store));
         let mut measuring = tokio::task::spawn_blocking(move || (store_.check(), measure(&disk_)));
         let measured = loop {
