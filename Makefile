@@ -1,7 +1,7 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help dev install setup setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test test-programs full-counts fault-programs is-root test-integrations test-long faults random-operations regions reliability sim planted fuzz release-check bench figure-programs cluster-bench compare compare-release estate token-rate scaling docs lint fmt clean
+.PHONY: help dev install setup setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test test-programs full-counts fault-programs is-root test-integrations test-long faults random-operations regions reliability sim planted fuzz release-check bench figure-programs cluster-bench compare compare-release estate fleet token-rate scaling docs lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`. The only default feature is jemalloc.
@@ -181,10 +181,11 @@ endif
 cluster-bench: figure-programs ## benchmark three nodes of `make dist` and the machine's limits, into docs/contributing/measurements.md
 	@$(FIGURES) cluster $(ARGS)
 
-compare: ## processor time beside stock SPIRE's, into docs/contributing/benchmarks.md (SPIRE_BIN_DIR=folder with its programs)
-	@[ -n "$(SPIRE_BIN_DIR)" ] || { echo "error: set SPIRE_BIN_DIR to the folder with spire-server and spire-agent" >&2; exit 1; }
+compare: ## costs beside SPIRE's and etcd's, into docs/contributing/benchmarks.md (SPIRE_BIN_DIR, ETCD_BIN_DIR, OTHER_BIN_DIR: folders with programs)
+	@[ -n "$(SPIRE_BIN_DIR)$(if $(ARGS),given)" ] || { echo "error: set SPIRE_BIN_DIR to the folder with spire-server and spire-agent" >&2; exit 1; }
 	@$(MAKE) --no-print-directory figure-programs
-	@$(FIGURES) spire --spire "$(abspath $(SPIRE_BIN_DIR))" $(ARGS)
+	@$(FIGURES) compare $(if $(SPIRE_BIN_DIR),--spire "$(SPIRE_BIN_DIR)") $(if $(ETCD_BIN_DIR),--etcd "$(ETCD_BIN_DIR)") \
+		$(if $(OTHER_BIN_DIR),--other "$(OTHER_BIN_DIR)") $(ARGS)
 	@python3 -B scripts/manual/chart.py
 
 compare-release: figure-programs ## fails if an operation costs over 10 % more than in the last release (OTHER_BIN_DIR=folder with other programs)
@@ -202,6 +203,10 @@ scaling: setup-release setup ## signing rate of 1, 2 and 4 downstream clusters o
 estate: setup-release setup-demo ## ten million workloads in ten departments, and a rotation of their root; 16 GiB of memory (ARGS="--help": sizes)
 	@$(BUILD_DIST) --bin chancery-estate
 	@$$(scripts/bin-dir)/chancery-estate $(ARGS)
+
+fleet: ## 50,000 hosts on three servers, and the loss of one; about 8 minutes (ARGS="--help": sizes)
+	@[ -n "$$CHANCERY_BIN_DIR" ] || $(MAKE) --no-print-directory dist >&2
+	@CHANCERY_BIN_DIR="$${CHANCERY_BIN_DIR:-$$(scripts/bin-dir)}" scripts/fleet $(ARGS)
 
 ##@ Packages
 

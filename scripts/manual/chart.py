@@ -1,4 +1,4 @@
-"""Draws the ratios of the table that `make compare` writes as a bar chart."""
+"""Draws the ratios of the tables that `make compare` writes as a bar chart."""
 
 import math
 import re
@@ -11,10 +11,15 @@ ROW, EQUAL, DECADE = 26, 500, 200
 
 
 def ratios(page: str) -> list[tuple[str, float]]:
-    """Each operation with its ratio to SPIRE on SQLite."""
-    section = page.split("<!-- spire -->")[1].split("<!-- end spire -->")[0]
-    rows = re.findall(r"^\| ([^|]+) \|(?:[^|]+\|){4} \*\*([\d.]+)\*\* ", section, re.MULTILINE)
+    """A real host and each operation, with the ratio to SPIRE on SQLite."""
+    hosts = re.findall(r"^\|(?:[^|\n]+\|){3} \*\*([\d.]+)\*\* ", section(page, "hosts"), re.MULTILINE)
+    operations = re.findall(r"^\| ([^|]+) \|(?:[^|\n]+\|){4} \*\*([\d.]+)\*\* ", section(page, "spire"), re.MULTILINE)
+    rows = [*(("a real host with 15 X.509-SVIDs", ratio) for ratio in hosts), *operations]
     return [(name.replace("`", ""), float(ratio)) for name, ratio in rows]
+
+
+def section(page: str, name: str) -> str:
+    return page.split(f"<!-- {name} -->")[1].split(f"<!-- end {name} -->")[0]
 
 
 def chart(rows: list[tuple[str, float]]) -> str:

@@ -36,8 +36,8 @@ enum Section {
         #[command(flatten)]
         size: Size,
     },
-    /// Processor time of the servers and cost of the agent, compared with stock SPIRE
-    Spire(compare::Plan),
+    /// What hosts, operations and replication cost, compared with stock SPIRE and etcd
+    Compare(compare::Plan),
     /// Prints the servers' processor time beside that of other programs, such as the last release;
     /// fails if a row costs over 10 % more
     Release(release::Plan),
@@ -58,25 +58,7 @@ async fn main() -> anyhow::Result<()> {
             let settings = Settings::now("make bench", "`make dist`", &records);
             ("benches", figures::benches(&records, &settings)?)
         }
-        Section::Spire(plan) => {
-            let tables = compare::tables(&plan).await?;
-            println!("{tables}");
-            if !plan.runs.only.is_empty() || plan.no_postgres || plan.other.is_some() {
-                return Ok(());
-            }
-            let (seconds, rounds) = (plan.runs.seconds, plan.runs.rounds);
-            let command = format!(
-                "make compare SPIRE_BIN_DIR=DIR ARGS='--seconds {seconds} --rounds {rounds}'"
-            );
-            let settings = Settings::now(&command, build, &std::env::temp_dir());
-            (
-                "spire",
-                format!(
-                    "{tables}
-{settings}"
-                ),
-            )
-        }
+        Section::Compare(plan) => return compare::run(&plan, build).await,
         Section::Release(plan) => {
             let comparison = release::Comparison::measure(&plan)?;
             println!("{comparison}");
@@ -100,10 +82,7 @@ async fn main() -> anyhow::Result<()> {
             )
         }
     };
-    let path = root().join(match name {
-        "spire" => "docs/contributing/benchmarks.md",
-        _ => "docs/contributing/measurements.md",
-    });
+    let path = root().join("docs/contributing/measurements.md");
     let page = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
     let page = replace_section(&page, name, &text).with_context(|| path.display().to_string())?;
     std::fs::write(&path, page).with_context(|| path.display().to_string())

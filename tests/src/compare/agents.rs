@@ -1,18 +1,18 @@
 //! Memory, idle cost and latency of the two agents, each with its own kind of server.
 
-use std::fmt::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::server::agent::v1::CreateJoinTokenRequest;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
-use chancery_api::spire::api::server::entry::v1::BatchCreateEntryRequest;
-use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::workload::X509svidRequest;
 
+use super::running::Running;
 use super::spire::Spire;
-use super::{Runs, rounded, spread, usage};
+use super::table::Table;
+use super::usage::processor_time;
+use super::{Runs, entries, rounded, spread};
 use crate::cluster::{Cluster, eventually};
 use crate::host::{Host, Setup};
 use crate::ratios::resident;
@@ -28,20 +28,21 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// Measures both agents at the same time.
 #[allow(clippy::print_stderr, reason = "progress of a long run")]
-pub(super) async fn table(runs: &Runs, cluster: &Cluster, spire: &Spire) -> anyhow::Result<String> {
+pub(super) async fn table(runs: &Runs, cluster: &Cluster, spire: &Spire) -> anyhow::Result<Table> {
     eprintln!("compare: the agents");
     let node = cluster.nodes().first().context("no node")?;
-    let token = register(cluster, &node.admin_socket).await?;
+    let token = register(&node.admin_socket).await?;
     let host = Host::with(Setup {
         token: Some(&token),
         ..Setup::of(cluster)
     })?;
-    let (stock, stock_socket) = spire.agent(&register(cluster, &spire.admin_socket()).await?)?;
+    let stock_host = spire.host_with(&register(&spire.admin_socket()).await?)?;
+    let stock = Running::start(stock_host.agent, &stock_host.log)?;
     let pids = [
         host.pid()?.as_raw_nonzero().get().unsigned_abs(),
         stock.pid(),
     ];
-    let sockets = [host.socket(), stock_socket];
+    let sockets = [host.socket(), stock_host.socket];
     for socket in &sockets {
         let serves = || async { fetch(socket).await.map(Some) };
         eventually("an SVID", Duration::from_secs(60), serves).await?;
@@ -58,10 +59,10 @@ pub(super) async fn table(runs: &Runs, cluster: &Cluster, spire: &Spire) -> anyh
     let latency = [ours.context("no call")?, theirs.context("no call")?];
 
     let idle = Duration::from_secs(10 * runs.seconds);
-    let before = [usage::Threads::of(pids[0])?, usage::Threads::of(pids[1])?];
+    let before = [processor_time(pids[0])?, processor_time(pids[1])?];
     tokio::time::sleep(idle).await;
     let idle_cost = |at: usize| {
-        let used = usage::Threads::of(pids[at])?.since(&before[at]);
+        let used = processor_time(pids[at])? - before[at];
         anyhow::Ok(60_000.0 * used.as_secs_f64() / idle.as_secs_f64())
     };
     let rows = [
@@ -75,18 +76,20 @@ pub(super) async fn table(runs: &Runs, cluster: &Cluster, spire: &Spire) -> anyh
             latency,
         ),
     ];
-    let mut table = format!(
-        "| agent with {ENTRIES} entries | `chancery-agent` | `spire-agent` | ratio |\n| --- | ---: | ---: | ---: |\n"
+    let title = format!("agent with {ENTRIES} entries");
+    let mut table = Table::new(
+        "agents",
+        &[&title, "`chancery-agent`", "`spire-agent`", "ratio"],
     );
     for (name, [ours, theirs]) in rows {
         let [ours, theirs, ratio] = [ours, theirs, theirs / ours].map(rounded);
-        writeln!(table, "| {name} | {ours} | {theirs} | **{ratio}** |")?;
+        table.push(vec![name.into(), ours, theirs, format!("**{ratio}**")]);
     }
     Ok(table)
 }
 
 /// Creates a join token and the entries of its agent at a server. Returns the token.
-async fn register(cluster: &Cluster, admin_socket: &Path) -> anyhow::Result<String> {
+async fn register(admin_socket: &Path) -> anyhow::Result<String> {
     let admin = connect_admin(admin_socket).await?;
     let request = CreateJoinTokenRequest {
         ttl: 600,
@@ -99,20 +102,13 @@ async fn register(cluster: &Cluster, admin_socket: &Path) -> anyhow::Result<Stri
     let parent = format!("/spire/agent/join_token/{token}");
     let uid = rustix::process::geteuid().as_raw();
     let entry = |number| {
-        let mut entry = cluster.entry(&parent, &format!("/host/{number}"));
-        for selector in &mut entry.selectors {
-            selector.value = format!("uid:{}", uid.wrapping_add(number));
-        }
-        entry
+        entries::entry(
+            &parent,
+            &format!("/host/{number}"),
+            uid.wrapping_add(number),
+        )
     };
-    let request = BatchCreateEntryRequest {
-        entries: (0..ENTRIES).map(entry).collect(),
-        output_mask: None,
-    };
-    let created = EntryClient::new(admin).batch_create_entry(request).await?;
-    for result in created.into_inner().results {
-        ensure!(result.entry.is_some(), "no entry: {:?}", result.status);
-    }
+    entries::create(admin, (0..ENTRIES).map(entry).collect()).await?;
     Ok(token)
 }
 

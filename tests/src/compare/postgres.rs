@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use rustix::process::Signal;
 
-use super::spire::Running;
+use super::running::Running;
 use crate::cluster::{eventually, kill, text};
 use crate::workload::NOBODY;
 
@@ -66,7 +66,7 @@ impl Postgres {
         command.arg(self.folder.path());
         command.args(["-c", "synchronous_standby_names=*"]);
         let log = self.folder.path().join(format!("{data}.log"));
-        self.servers.push(Running::start(&mut command, &log)?);
+        self.servers.push(Running::start(command, &log)?);
         Ok(())
     }
 

@@ -215,6 +215,7 @@ impl<'a> Bench<'a> {
         let mut command = Command::new(bin_dir()?.join("chancery-load"));
         command.current_dir(folder.path()).stdin(Stdio::null());
         command.args(["run", "--scenario", row.scenario, "--report", "."]);
+        command.arg("--displace-audit-events");
         command
             .args(settings.iter().map(|setting| format!("--set={setting}")))
             .args(target);

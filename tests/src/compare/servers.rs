@@ -1,15 +1,26 @@
 //! Processor time of the servers for each operation of `chancery-load`.
 
-use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
 
 use super::postgres::Postgres;
-use super::rows::{Bench, Cost, JWT_P99, Keys, Row};
+use super::rows::{self, Bench, Cost, JWT_P99, Row};
 use super::spire::Spire;
+use super::table::Table;
 use super::{Runs, rounded, spread};
 use crate::cluster::{Cluster, bin_dir};
+
+const COLUMNS: [&str; 8] = [
+    "operation",
+    "Chancery, a second",
+    "SPIRE, a second",
+    "Chancery, µs",
+    "SPIRE, µs",
+    "ratio",
+    "with PostgreSQL, µs",
+    "ratio",
+];
 
 /// The servers that are compared.
 pub(super) struct Peers<'a> {
@@ -27,17 +38,12 @@ pub(super) fn table(
     bench: &Bench<'_>,
     rows: &[&Row],
     peers: &Peers<'_>,
-) -> anyhow::Result<String> {
-    let further = [
-        peers.replicated.map(|_| " with PostgreSQL, µs | ratio |"),
-        peers.other.map(|_| " other Chancery, µs | ratio |"),
-    ];
-    let names: String = further.into_iter().flatten().collect();
-    let rules = " ---: |".repeat(names.matches('|').count());
-    let mut table = format!(
-        "| operation | Chancery, a second | SPIRE, a second | Chancery, µs | SPIRE, µs | ratio |{names}\n\
-         | --- | ---: | ---: | ---: | ---: | ---: |{rules}\n",
-    );
+) -> anyhow::Result<Table> {
+    let mut table = Table::new("spire", &COLUMNS);
+    table.is_whole = rows.len() == rows::chosen(&[])?.len();
+    if peers.other.is_some() {
+        table.print_also(&["other build, µs", "ratio"]);
+    }
     let mut number = 0;
     for group in rows.chunk_by(|a, b| a.keys == b.keys) {
         let start = |programs: &Path| bench.cluster(group[0].keys, programs);
@@ -49,15 +55,15 @@ pub(super) fn table(
             let round = |_| round(bench, row, &cluster, other.as_ref(), peers).context(row.name);
             let rounds: Vec<_> = (0..row.rounds(runs)).map(round).collect::<Result<_, _>>()?;
             let line = line(row.name, &rounds).context("no round")?;
-            for line in std::iter::once(line).chain(latency_line(&rounds[0])) {
+            for mut cells in std::iter::once(line).chain(latency_line(&rounds[0])) {
+                if peers.replicated.is_none() {
+                    cells.splice(6..6, [String::new(), String::new()]);
+                }
                 // A later row may fail.
-                eprintln!("compare: {line}");
-                writeln!(table, "{line}")?;
+                eprintln!("compare: {}", cells.join(" | "));
+                table.push(cells);
             }
         }
-    }
-    if rows.iter().any(|row| row.keys != Keys::Memory) {
-        table.push_str("\nSPIRE has no key manager for PKCS#11, so its keys are in memory in the rows with SoftHSM too.\n");
     }
     Ok(table)
 }
@@ -95,7 +101,7 @@ fn round(
 }
 
 /// A line of the table, from the results of [`round`].
-fn line(name: &str, rounds: &[Vec<Cost>]) -> Option<String> {
+fn line(name: &str, rounds: &[Vec<Cost>]) -> Option<Vec<String>> {
     let median = |of: usize, figure: fn(Cost) -> f64| {
         let [_, median, _] = spread(rounds.iter().map(|round| figure(round[of])))?;
         Some(rounded(median))
@@ -115,18 +121,18 @@ fn line(name: &str, rounds: &[Vec<Cost>]) -> Option<String> {
             _ => format!("**{middle}** ({low} to {high})"),
         });
     }
-    Some(format!("| {} |", cells.join(" | ")))
+    Some(cells)
 }
 
 /// The line with the latencies of a round, if it has any. Its ratios are not bold, so the chart leaves
 /// them out.
-fn latency_line(round: &[Cost]) -> Option<String> {
+fn latency_line(round: &[Cost]) -> Option<Vec<String>> {
     let own = round.first()?.jwt_p99?;
-    let mut cells = vec![rounded(own)];
+    let mut cells = vec![JWT_P99.into(), String::new(), String::new(), rounded(own)];
     for cost in &round[1..] {
         cells.extend([cost.jwt_p99?, cost.jwt_p99? / own].map(rounded));
     }
-    Some(format!("| {JWT_P99} | | | {} |", cells.join(" | ")))
+    Some(cells)
 }
 
 #[cfg(test)]
@@ -144,12 +150,12 @@ mod tests {
         };
         let rounds = [[10.0, 40.0, 80.0], [20.0, 40.0, 80.0], [40.0, 400.0, 40.0]].map(round);
         assert_eq!(
-            line("a", &rounds).unwrap(),
-            "| a | 50,000 | 25,000 | 20 | 40 | **4.0** (2.0 to 10) | 80 | **4.0** (1.0 to 8.0) |"
+            line("a", &rounds).unwrap().join(" | "),
+            "a | 50,000 | 25,000 | 20 | 40 | **4.0** (2.0 to 10) | 80 | **4.0** (1.0 to 8.0)"
         );
         assert_eq!(
             latency_line(&rounds[0]).unwrap(),
-            format!("| {JWT_P99} | | | 1,000 | 4,000 | 4.0 | 8,000 | 8.0 |")
+            [JWT_P99, "", "", "1,000", "4,000", "4.0", "8,000", "8.0"]
         );
     }
 }

@@ -1,66 +1,44 @@
-//! A server and an agent of stock SPIRE, with keys in memory.
+//! A server and agents of stock SPIRE, with keys in memory.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use chancery_api::spire::api::server::agent::v1::CreateJoinTokenRequest;
+use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
 
+use super::entries;
+use super::fleet::Host;
 use super::postgres::Postgres;
-use crate::cluster::{Ports, eventually, text};
+use super::running::{self, Running};
+use crate::cluster::{Ports, eventually};
 use crate::tls::connect_admin;
-
-/// A program that is killed when this is dropped.
-pub(super) struct Running(Child);
-
-impl Running {
-    /// Starts `command` with its output in the file `log`.
-    pub(super) fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
-        let log = File::create(log)?;
-        command.stdin(Stdio::null()).stdout(log.try_clone()?);
-        let child = command.stderr(log).spawn();
-        Ok(Self(child.with_context(|| format!("{command:?}"))?))
-    }
-
-    pub(super) fn pid(&self) -> u32 {
-        self.0.id()
-    }
-
-    /// Waits until it has ended by itself.
-    pub(super) fn wait(&mut self) {
-        let _ = self.0.wait();
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        self.wait();
-    }
-}
 
 /// A server without rate limits.
 pub(super) struct Spire {
-    _process: Running,
+    pub(super) process: Running,
     programs: PathBuf,
     ports: Ports,
     folder: tempfile::TempDir,
 }
 
 impl Spire {
-    /// Starts a server on `database`, or else on SQLite. It accepts the certificates of `hosts_ca` for
-    /// `x509pop`.
+    /// Starts a server with further `settings`, on `database` or else on SQLite. It accepts the
+    /// certificates of `hosts_ca` for `x509pop`.
     pub(super) async fn start(
         programs: &Path,
-        hosts_ca: &Path,
+        settings: &str,
+        hosts_ca: Option<&Path>,
         database: Option<&Postgres>,
     ) -> anyhow::Result<Self> {
         let (folder, ports) = (tempfile::tempdir()?, Ports::reserve()?);
         let (dir, port) = (folder.path().display(), ports.first());
-        let hosts_ca = hosts_ca.display();
+        let x509pop = hosts_ca.map_or_else(String::new, |ca| {
+            let ca = ca.display();
+            format!(r#"NodeAttestor "x509pop" {{ plugin_data {{ ca_bundle_path = "{ca}" }} }}"#)
+        });
         let (kind, connection) = match database {
             Some(postgres) => ("postgres", postgres.connection_string()),
             None => ("sqlite3", format!("{dir}/datastore.sqlite3")),
@@ -72,6 +50,7 @@ impl Spire {
                 socket_path = "{dir}/admin.sock"
                 trust_domain = "example.org"
                 data_dir = "{dir}"
+                {settings}
                 ratelimit {{
                     attestation = false
                     signing = false
@@ -84,14 +63,15 @@ impl Spire {
                 }} }}
                 KeyManager "memory" {{ plugin_data {{}} }}
                 NodeAttestor "join_token" {{ plugin_data {{}} }}
-                NodeAttestor "x509pop" {{ plugin_data {{ ca_bundle_path = "{hosts_ca}" }} }}
+                {x509pop}
             }}"#
         );
         let (file, log) = (folder.path().join("server.conf"), folder.path().join("log"));
         std::fs::write(&file, config)?;
-        let mut command = Command::new(programs.join("spire-server"));
+        let mut command = running::command(&programs.join("spire-server"));
+        command.args(["run", "-config"]).arg(file);
         let spire = Self {
-            _process: Running::start(command.args(["run", "-config"]).arg(file), &log)?,
+            process: Running::start(command, &log)?,
             programs: programs.to_owned(),
             ports,
             folder,
@@ -102,29 +82,39 @@ impl Spire {
             Ok(Some(client.get_bundle(GetBundleRequest::default()).await?))
         };
         let started = eventually("SPIRE's server", Duration::from_secs(60), answers).await;
-        started.with_context(|| std::fs::read_to_string(&log).unwrap_or_default())?;
+        started.with_context(|| spire.process.last_lines())?;
         Ok(spire)
+    }
+
+    /// The agent port.
+    pub(super) fn port(&self) -> u16 {
+        self.ports.first()
     }
 
     /// Address of the agent port.
     pub(super) fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.ports.first())
+        format!("127.0.0.1:{}", self.port())
     }
 
     pub(super) fn admin_socket(&self) -> PathBuf {
         self.folder.path().join("admin.sock")
     }
 
-    pub(super) fn version(&self) -> anyhow::Result<String> {
-        let mut command = Command::new(self.programs.join("spire-server"));
-        Ok(text(&command.arg("--version").output()?).trim().to_owned())
+    /// Sets up a host, whose agent also gets the SPIFFE ID with the path `alias`.
+    pub(super) async fn host(&self, alias: &str) -> anyhow::Result<Host> {
+        let request = CreateJoinTokenRequest {
+            ttl: 3600,
+            agent_id: Some(entries::id(alias)),
+            ..Default::default()
+        };
+        let mut client = AgentClient::new(connect_admin(&self.admin_socket()).await?);
+        self.host_with(&client.create_join_token(request).await?.into_inner().value)
     }
 
-    /// Starts an agent. Returns it, and the path of its Workload API.
-    pub(super) fn agent(&self, join_token: &str) -> anyhow::Result<(Running, PathBuf)> {
-        let folder = self.folder.path().join("agent");
-        std::fs::create_dir(&folder)?;
-        let (dir, port) = (folder.display(), self.ports.first());
+    /// Sets up a host with this join token.
+    pub(super) fn host_with(&self, join_token: &str) -> anyhow::Result<Host> {
+        let folder = tempfile::tempdir_in(self.folder.path())?.keep();
+        let (dir, port) = (folder.display(), self.port());
         let config = format!(
             r#"agent {{
                 server_address = "127.0.0.1"
@@ -143,9 +133,12 @@ impl Spire {
         );
         let file = folder.join("agent.conf");
         std::fs::write(&file, config)?;
-        let mut command = Command::new(self.programs.join("spire-agent"));
-        command.args(["run", "-config"]).arg(file);
-        let agent = Running::start(&mut command, &folder.join("log"))?;
-        Ok((agent, folder.join("api.sock")))
+        let mut agent = running::command(&self.programs.join("spire-agent"));
+        agent.args(["run", "-config"]).arg(file);
+        Ok(Host {
+            agent,
+            log: folder.join("log"),
+            socket: folder.join("api.sock"),
+        })
     }
 }

@@ -1,40 +1,15 @@
-//! Processor time and memory of processes, from `/proc`.
+//! Processor time of processes.
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use nix::time::ClockId;
+use nix::unistd::Pid;
 
-/// Processor time of each thread of a process. It is exact to the nanosecond, while that of the
-/// process counts in steps of 10 ms.
-pub(super) struct Threads(BTreeMap<OsString, Duration>);
-
-impl Threads {
-    pub(super) fn of(pid: u32) -> anyhow::Result<Self> {
-        let mut threads = BTreeMap::new();
-        for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-            let thread = thread?;
-            let Ok(text) = std::fs::read_to_string(thread.path().join("schedstat")) else {
-                continue;
-            };
-            let nanoseconds = text.split(' ').next().context("schedstat is empty")?;
-            threads.insert(
-                thread.file_name(),
-                Duration::from_nanos(nanoseconds.parse()?),
-            );
-        }
-        Ok(Self(threads))
-    }
-
-    /// What was used since `before`, without threads that have ended since.
-    pub(super) fn since(&self, before: &Self) -> Duration {
-        let earlier = |id| before.0.get(id).copied().unwrap_or_default();
-        let threads = self.0.iter();
-        threads
-            .map(|(id, time)| time.saturating_sub(earlier(id)))
-            .sum()
-    }
+/// Processor time of a process, with its threads that have ended. It is exact to the nanosecond, while
+/// `/proc/PID/stat` counts in steps of 10 ms.
+pub(super) fn processor_time(pid: u32) -> anyhow::Result<Duration> {
+    let clock = ClockId::pid_cpu_clock_id(Pid::from_raw(pid.try_into()?))?;
+    Ok(clock.now()?.into())
 }
 
 /// Processor time of these processes and their children, also of children that have ended. `stats`

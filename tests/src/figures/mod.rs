@@ -17,7 +17,7 @@ mod table;
 use std::path::Path;
 
 pub use records::{Record, Records};
-pub use section::replace_section;
+pub use section::{replace_section, section};
 pub use settings::Settings;
 
 /// Why a page cannot be written.

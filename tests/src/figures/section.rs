@@ -1,5 +1,7 @@
 //! The generated part of a page, between two markers.
 
+use std::ops::Range;
+
 use super::FiguresError;
 
 /// The page with `text` between the lines `<!-- NAME -->` and `<!-- end NAME -->`; the rest of it stays
@@ -8,14 +10,30 @@ use super::FiguresError;
 /// # Errors
 /// The page does not have both lines, in this order.
 pub fn replace_section(page: &str, name: &str, text: &str) -> Result<String, FiguresError> {
-    let (first, last) = (format!("<!-- {name} -->\n"), format!("<!-- end {name} -->"));
-    let section = page.split_once(&first).and_then(|(before, rest)| {
-        let (_, after) = rest.split_once(&last)?;
-        Some((before, after))
-    });
-    let (before, after) = section.ok_or_else(|| FiguresError::NoSection { name: name.into() })?;
+    let range = locate(page, name)?;
     let text = text.trim();
-    Ok(format!("{before}{first}\n{text}\n\n{last}{after}"))
+    Ok(format!(
+        "{}\n{text}\n\n{}",
+        &page[..range.start],
+        &page[range.end..]
+    ))
+}
+
+/// The text between the lines `<!-- NAME -->` and `<!-- end NAME -->`.
+///
+/// # Errors
+/// The page does not have both lines, in this order.
+pub fn section<'a>(page: &'a str, name: &str) -> Result<&'a str, FiguresError> {
+    Ok(&page[locate(page, name)?])
+}
+
+fn locate(page: &str, name: &str) -> Result<Range<usize>, FiguresError> {
+    let first = format!("<!-- {name} -->\n");
+    let range = page.find(&first).and_then(|at| {
+        let start = at + first.len();
+        Some(start..start + page[start..].find(&format!("<!-- end {name} -->"))?)
+    });
+    range.ok_or_else(|| FiguresError::NoSection { name: name.into() })
 }
 
 #[cfg(test)]

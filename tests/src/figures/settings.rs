@@ -31,6 +31,16 @@ impl Settings {
             compiler: said(Command::new("rustc").arg("--version")),
         }
     }
+
+    /// Takes the commit from the output of `chancery --version`, if that has one. The repository may
+    /// have changed since the build.
+    #[must_use]
+    pub fn with_commit_of(mut self, version: &str) -> Self {
+        if let Some((_, commit)) = version.split_once('(') {
+            self.commit = commit.trim_end_matches(')').to_owned();
+        }
+        self
+    }
 }
 
 impl fmt::Display for Settings {
