@@ -3,6 +3,7 @@
 //! `cluster status`, the `/ready` page and the metrics all report this one result.
 
 mod agent_port;
+mod connections;
 mod service;
 mod upstream;
 
@@ -31,6 +32,7 @@ use chancery_settings_services::OwnSettings;
 use chancery_transport::TlsState;
 
 pub use self::agent_port::AgentPort;
+pub use self::connections::Connections;
 pub use self::service::HealthService;
 pub use self::upstream::watch_upstream;
 use crate::http_status::{Findings, StatusSource};
@@ -59,6 +61,7 @@ pub struct Health {
     members: Members,
     ledger: Ledger,
     agent_port: AgentPort,
+    connections: Connections,
     plugins: Plugins,
     audit: Audit,
     /// `agents.return_within` is set.
@@ -87,6 +90,7 @@ impl Health {
         members: Members,
         ledger: Ledger,
         agent_port: AgentPort,
+        connections: Connections,
         plugins: Plugins,
         audit: Audit,
     ) -> Self {
@@ -97,6 +101,7 @@ impl Health {
             members,
             ledger,
             agent_port,
+            connections,
             plugins,
             audit,
             has_returns: config.agents.return_within > 0,
@@ -224,6 +229,9 @@ impl Health {
                 .then_some("agents cannot return since the last restore or recovery"),
         );
         SIGNING_LIMITED.set("", self.issuer.shortfall());
+        let member_count = self.state.local().members().count();
+        self.connections
+            .update_condition(&self.members, member_count);
         self.members.update_conditions(self);
     }
 
@@ -232,9 +240,10 @@ impl Health {
         let start = Stopwatch::start();
         let mut ticks =
             environment::ticks(&**self.state.consensus().clock(), Duration::from_secs(1));
+        let mut gauges = chancery_telemetry::ConditionGauges::default();
         loop {
             self.update_conditions();
-            chancery_telemetry::conditions();
+            gauges.update();
             chancery_telemetry::freshness(self.state.age());
             let is_ready = self.obstacles().is_empty();
             self.impaired
@@ -296,6 +305,8 @@ impl SelfStatus for Health {
             weak_defaults: self.weak_defaults.borrow().clone(),
             refuses_workloads: self.audit.obstacle().is_some(),
             owes_ledger: self.ledger.has_unrecorded(),
+            connections: self.connections.own().open,
+            connections_max: self.connections.own().max,
             // The peer port adds what it knows.
             ..wire::NodeStatusResponse::default()
         }

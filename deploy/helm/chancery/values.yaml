@@ -88,6 +88,8 @@ server:
   service:
     type: ClusterIP
     annotations: {}
+  # A server admits 12,000 connections for each GiB of its limit of memory, or of the node's memory without a limit.
+  # Raise the request by 64 MiB for each 1,000 hosts of a server: docs/reference/pacing.md#connections.
   resources:
     requests: {cpu: 100m, memory: 256Mi}
   # Default: prefer different nodes and zones.
@@ -280,6 +282,8 @@ recovery:
   newKeySecret: ""
   # Continues although the cluster with this ID still runs elsewhere, because a thief has it.
   stolenCluster: ""
+  # Continues although later events cannot be read or verified, as in a store that the pods may only write to.
+  acceptIncompleteLog: false
   # Continues without a key for a root that workloads trust.
   acceptNewRoots: false
   # Recovers from a store that has lost data.

@@ -21,7 +21,7 @@ use chancery_issuance::issue::BACKDATE_SECONDS;
 use chancery_raft_store::model::{Agent, AuthorityKind, Department, Right, SignIn};
 use chancery_raft_store::standing::{self, Accepted, AgentStopped, Credential, IdRights};
 use chancery_raft_store::{ChangeKind, Directory};
-use chancery_transport::{Caller, KeyCaller};
+use chancery_transport::{Caller, KeyCaller, Standing};
 use tokio::sync::broadcast::error::RecvError;
 use tonic::{Request, Status};
 
@@ -127,6 +127,50 @@ impl LocalGate {
             facts.member(),
             is_admin || matches!(caller, Caller::Local(_)),
         )
+    }
+
+    /// Which limits of connections apply to the caller, by this node's state. The administrators share one part of
+    /// the reserve, and each department has one for its people and one for its servers.
+    pub fn connection_standing(&self, caller: &Caller) -> Standing {
+        let facts = Facts {
+            now: caller_clock(caller, &self.state),
+            directory: &self.state.local(),
+            caller,
+            trust_domain: &self.trust_domain,
+            admin_ids: &self.admin_ids.load(),
+        };
+        if facts.credential().is_err() {
+            return Standing::Other;
+        }
+        let id = caller.id();
+        let flags = id.map(|id| facts.entry_flags(id)).unwrap_or_default();
+        let rights = facts.member().unwrap_or_default().rights;
+        if flags.admin
+            || id.is_some_and(|id| facts.is_admin_id(id))
+            || rights.everywhere(Right::Administer)
+        {
+            return Standing::Reserved("administrators".to_owned());
+        }
+        if let Some(department) = rights.0.iter().map(|role| &role.department).min() {
+            return Standing::Reserved(format!("roles in {department}"));
+        }
+        let servers = |path: &str| {
+            let department = facts.directory.departments().of_server(path);
+            let name = department.map_or(path, |department| department.name.as_str());
+            Standing::Reserved(format!("servers of {name}"))
+        };
+        match id {
+            Some(id) if flags.downstream => servers(id.path()),
+            Some(id) if matches!(facts.agent(id), AgentStanding::Known { .. }) => {
+                // A downstream server receives its SVID as an agent, or from one.
+                let entries = facts.directory.authorized_entries(id.path());
+                match entries.iter().find(|entry| entry.downstream) {
+                    Some(entry) => servers(&entry.spiffe_path),
+                    None => Standing::Host(id.clone()),
+                }
+            }
+            _ => Standing::Other,
+        }
     }
 
     /// Authorizes by local state; checks a denial again after a read barrier.

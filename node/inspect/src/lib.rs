@@ -33,3 +33,4 @@ pub use self::contacts::{Contacts, OpenContact};
 pub use self::holder_names::HolderNames;
 pub use self::host_conditions::RefusedHosts;
 pub use self::reports::{PeerService, Reports};
+pub use self::usage::memory_limit_bytes;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use chancery_api::chancery::inspect::v1::inspect_peer_client::InspectPeerClient;
 use chancery_api::chancery::inspect::v1::inspect_peer_server::InspectPeer;
 use chancery_api::chancery::inspect::v1::{
-    Contact, Diagnostics, GetOwnReportRequest, Host, NodeReport,
+    Connections, Contact, Diagnostics, GetOwnReportRequest, Host, NodeReport,
 };
 use chancery_audit::SelfCheck;
 use chancery_base::environment;
@@ -42,6 +42,7 @@ pub struct Reports {
     contacts: Contacts,
     activity: Arc<Mutex<Activity>>,
     diagnostics: Arc<dyn Fn() -> Diagnostics + Send + Sync>,
+    connections: Arc<dyn Fn() -> Connections + Send + Sync>,
 }
 
 impl Reports {
@@ -52,9 +53,11 @@ impl Reports {
         channels: PeerChannels,
         audit_check: SelfCheck,
         diagnostics: impl Fn() -> Diagnostics + Send + Sync + 'static,
+        connections: impl Fn() -> Connections + Send + Sync + 'static,
     ) -> Self {
         Self {
             diagnostics: Arc::new(diagnostics),
+            connections: Arc::new(connections),
             contacts: Contacts::new(Arc::clone(state.consensus().clock())),
             state,
             members,
@@ -213,6 +216,7 @@ impl Reports {
             report.samples = self.activity().samples(consensus.clock().boottime());
             report.connected_agents = self.contacts.connected() as u64;
             report.usage = Some(crate::usage::own());
+            report.connections = Some((self.connections)());
         }
         report
     }

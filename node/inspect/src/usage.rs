@@ -6,7 +6,6 @@ use std::path::Path;
 use chancery_api::chancery::inspect::v1::Usage;
 
 pub(crate) fn own() -> Usage {
-    let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
     let metrics: BTreeMap<_, _> = chancery_base::process_metrics::read().collect();
     let metric = |name| metrics.get(name).copied().unwrap_or_default();
     let totals = chancery_telemetry::activity::totals();
@@ -15,13 +14,18 @@ pub(crate) fn own() -> Usage {
         cpu_seconds: metric("process_cpu_seconds_total"),
         memory_bytes: metric("process_resident_memory_bytes") as u64,
         cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
-        memory_limit_bytes: memory_limit(read).unwrap_or_default(),
+        memory_limit_bytes: memory_limit_bytes().unwrap_or_default(),
         rate_limited_calls: totals.rate_limited,
         signing_waits: totals.signing_waits,
+        audit_room_bytes: chancery_telemetry::activity::audit_room().collect(),
     }
 }
 
-/// The machine's memory, or the lowest limit of this process's cgroups.
+/// The machine's memory, or the lowest limit of this process's cgroups; `None` if it cannot be read.
+pub fn memory_limit_bytes() -> Option<u64> {
+    memory_limit(|path| std::fs::read_to_string(path).unwrap_or_default())
+}
+
 fn memory_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
     let info = read("/proc/meminfo".as_ref());
     let kib = info.strip_prefix("MemTotal:")?.split_whitespace().next()?;

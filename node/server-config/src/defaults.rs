@@ -57,6 +57,14 @@ impl Defaults {
         })
     }
 
+    /// Releases before 0.6.0 admitted 10,000 connections with any memory. An upgrade must not refuse hosts that were served.
+    pub(crate) fn derived_connections_min(self) -> u32 {
+        match self {
+            Self::Safe => 0,
+            Self::Spire => 10_000,
+        }
+    }
+
     pub(crate) fn own_keys_only(self) -> bool {
         self == Self::Safe
     }

@@ -209,20 +209,17 @@ fn api(file: &mut ConfigFile, listen: SocketAddr, defaults: Defaults) -> Option<
         "Unix socket for administration (mode 0770). Its directory and all parent directories must belong to root or the server's user. Below a directory that everybody can write to, such as `/tmp`, `chancery` commands accept only a server that runs as root or as the caller.");
     let admin_socket = admin_socket.unwrap_or_else(|| defaults.admin_socket().into());
     check_socket(file, &admin_socket);
-    let max_connections: u32 = file.or("api.max_connections", integer(1, 1_000_000), "10000",
-        "Most open connections on the agent port; further ones are closed at once. The server raises its limit of open files as far as it may, and accepts only as many connections as that limit allows, even if it is lowered later. It refuses agents while fewer than 64 descriptors are left (with a limit below 256: a quarter of it).");
-    let max_per_source: u32 = file.or("api.max_connections_per_source", integer(1, 1_000_000), "2000",
-        "Most open connections from one IP address. Agents behind the same NAT share it. An IPv6 /64 has [a larger limit](reference/pacing.md#rate-limits).");
-    let max_anonymous: u32 = file.or("api.max_anonymous_connections_per_source", integer(1, 1_000_000), "200",
-        "Most of these connections without a client certificate: agents that attest, and clients that read the bundle. At most `api.max_connections_per_source`.");
-    let max_memory_mib: u64 = file.or("api.max_memory_mib", integer(0, 1_048_576), "0",
-        "Memory of this process, in MiB, above which new agents are refused. 64 agents are always accepted, and a new agent may replace one that disconnected. This bounds memory when many agents connect at once ([memory](reference/pacing.md#memory)). 0: no limit.");
     let limits = AgentPortLimits {
-        max_connections,
-        // One source cannot have more than all.
-        max_connections_per_source: max_per_source.min(max_connections),
-        max_anonymous_connections_per_source: max_anonymous.min(max_per_source).min(max_connections),
-        max_memory: max_memory_mib << 20,
+        max_connections: file.optional("api.max_connections", integer(1, 1_000_000), "derived from memory and open files",
+            "Most open [connections](reference/pacing.md#connections) on the agent port. Above it, hosts are refused; administrators and the servers of departments use a reserve. The limit of open files bounds this value too."),
+        derived_connections_min: defaults.derived_connections_min(),
+        max_connections_per_source: file.optional("api.max_connections_per_source", integer(1, 1_000_000), "2000, not counting attested agents",
+            "Most open connections from one IP address. If it is set, agents behind the same NAT share it. An IPv6 /64 has [a larger limit](reference/pacing.md#rate-limits)."),
+        max_anonymous_connections_per_source: file.or("api.max_anonymous_connections_per_source", integer(1, 1_000_000), "200",
+            "Most of these connections without a client certificate: agents that attest, and clients that read the bundle. At most `api.max_connections_per_source`."),
+        max_memory: file.optional("api.max_memory_mib", integer(0, 1_048_576), "90 % of the memory; no limit if `api.max_connections` is set",
+            "Memory of this process, in MiB, above which new agents are refused. 64 agents are always accepted, and a new agent may replace one that disconnected. This bounds memory when many agents connect at once ([memory](reference/pacing.md#memory)). 0: no limit.")
+            .map(|mib: u64| mib << 20),
         max_handshakes: file.or("api.max_handshakes", integer(1, 10_000), "256",
             "Most TLS handshakes at a time, counted from the client's first byte; others wait."),
         max_streams_per_connection: file.or("api.max_streams_per_connection", integer(1, 10_000), "100",
@@ -230,7 +227,7 @@ fn api(file: &mut ConfigFile, listen: SocketAddr, defaults: Defaults) -> Option<
         handshake_timeout: file.or("api.handshake_timeout", duration(Duration::from_millis(100), MINUTE), "\"10s\"",
             "Time limit for the client for each of: its first byte, including a PROXY header; its TLS handshake; its first HTTP/2 frame. Time in the queue for handshakes does not count; a connection may wait there for a minute before its handshake and for another during it."),
         max_connection_age: file.or("api.max_connection_age", duration(SECOND, DAY), "\"3m\"",
-            "Age at which the server asks a client to reconnect (GOAWAY), varied by 10 % so that clients do not all reconnect together."),
+            "Age at which the server asks a client to reconnect (GOAWAY), varied by 10 % so that clients do not all reconnect together. The stream of `chancery-agent` [keeps its connection](reference/agent.md#connections) for up to 20 times as long."),
         connection_drain: file.or("api.connection_drain", duration(Duration::ZERO, 10 * MINUTE), "\"30s\"",
             "Time that running calls have to finish after GOAWAY; then the connection is closed."),
     };

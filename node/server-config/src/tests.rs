@@ -58,6 +58,7 @@ fn parse_minimal_file_returns_the_documented_defaults() {
         config.api.limits.max_connection_age,
         Duration::from_secs(180)
     );
+    assert_eq!(config.api.limits.max_connections, None);
     assert_eq!(config.api.limits.max_anonymous_connections_per_source, 200);
     assert_eq!(config.issuance.agent_ttl, Duration::from_secs(3_600));
     assert_eq!(

@@ -26,7 +26,7 @@ use chancery_sign_in::Verifier;
 use chancery_spire_services::SpireServices;
 use chancery_spire_services::bundle::own::OwnBundleCache;
 use chancery_swarm_services::{MinterService, SwarmServices};
-use chancery_transport::{Limits, ListenError, Services, TcpPort, serve_agents};
+use chancery_transport::{Limits, ListenError, Services, Standings, TcpPort, serve_agents};
 use tokio::net::TcpListener;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::{JoinHandle, JoinSet};
@@ -45,6 +45,7 @@ use crate::http_status::{self, Endpoints};
 /// Services of the agent port and the admin socket, with the authorization in front of both.
 pub(super) struct Api {
     services: GateService<Services>,
+    standings: Standings,
     /// Issues the access tokens of the token endpoint.
     pub(super) minter: MinterService,
     /// Issues the SVIDs of platforms' jobs.
@@ -111,6 +112,7 @@ impl Api {
             watches: parts.watches.clone(),
             own_bundle: OwnBundleCache::new(issuer.clone()),
             rebalance: Rebalance::start(state, cluster.members.clone()),
+            impaired: parts.health.impaired(),
             log: parts.process.log.clone(),
             uptime: parts.process.uptime,
             server_svid: issuance.server_svid.clone(),
@@ -199,7 +201,9 @@ impl Api {
             .with(LocksServer::new(locks.clone()))
             .with(RotationServer::new(rotation))
             .with(HealthServer::new(health));
+        let standings_gate = Arc::clone(&gate);
         Self {
+            standings: Standings::new(move |caller| standings_gate.connection_standing(caller)),
             locks,
             minter: swarm.minter(),
             exchange: Arc::new(exchange),
@@ -220,9 +224,10 @@ impl Api {
         tasks: &mut JoinSet<()>,
     ) -> JoinHandle<Result<(), ListenError>> {
         let Parts { config, host, .. } = parts;
-        let limits = Limits::of_agents(&config.api.limits)
-            .within(host.open_files_max)
-            .beside(&host.descriptors);
+        let limits = Limits {
+            standings: self.standings.clone(),
+            ..parts.agent_limits.clone()
+        };
         tasks.spawn(limits.memory.clone().watch());
         let (address, tls) = (port.local_addr(), Arc::clone(&parts.issuance.tls));
         let served = serve_agents(

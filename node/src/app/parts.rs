@@ -15,6 +15,7 @@ use chancery_plugin::Plugins;
 use chancery_server_config::Config;
 use chancery_settings_services::SettingsService;
 use chancery_spire_services::watch::{AdminPaths, Watches};
+use chancery_transport::{Limits, Resources};
 use chancery_web::bundle::BundleSource;
 use chancery_web::federation::{Federation, MemberLink};
 use chancery_web::key_set::KeySet;
@@ -27,7 +28,7 @@ use super::cluster::Cluster;
 use super::host::Host;
 use super::issuance::Issuance;
 use super::node::Node;
-use crate::health::{AgentPort, Health};
+use crate::health::{AgentPort, Connections, Health};
 use chancery_swarm::Swarms;
 
 pub(super) struct Parts {
@@ -46,6 +47,8 @@ pub(super) struct Parts {
     /// The keys of OIDC discovery.
     pub(super) oidc_keys: KeySet,
     pub(super) agent_port: AgentPort,
+    /// The limits of the agent port, with its counters.
+    pub(super) agent_limits: Limits,
     pub(super) health: Health,
     /// Agents that follow the registry here.
     pub(super) watches: Watches,
@@ -75,6 +78,9 @@ impl Parts {
         plugins: &Plugins,
     ) -> Self {
         let agent_port = AgentPort::default();
+        let agent_limits = agent_limits(&config, &host);
+        let connections = Connections::new(&agent_limits);
+        let reported_connections = connections.clone();
         let issuer = issuance.issuer.clone();
         let own_bundle: BundleSource = Arc::new(move || issuer.bundle());
         let members = MemberLink {
@@ -103,6 +109,7 @@ impl Parts {
             channels.clone(),
             audit_check,
             diagnostics(&process),
+            move || reported_connections.report(),
         );
         Self {
             manual_rotation: ManualRotation::new(
@@ -148,11 +155,13 @@ impl Parts {
                 cluster.members.clone(),
                 issuance.ledger.clone(),
                 agent_port.clone(),
+                connections,
                 plugins.clone(),
                 audit,
             ),
             plugins: plugins.clone(),
             agent_port,
+            agent_limits,
             watches: Watches::start(
                 cluster.state.clone(),
                 reports.contacts().clone(),
@@ -169,6 +178,20 @@ impl Parts {
             issuance,
         }
     }
+}
+
+fn agent_limits(config: &Config, host: &Host) -> Limits {
+    let resources = Resources {
+        memory_bytes: chancery_inspect::memory_limit_bytes(),
+        open_files: host.open_files_max,
+    };
+    let limits = Limits::of_agents(&config.api.limits, resources).beside(&host.descriptors);
+    tracing::info!(
+        connections = limits.connections_max,
+        limited_by = limits.limited_by.as_str(),
+        "limit of connections on the agent port"
+    );
+    limits
 }
 
 /// This node's part of a debug bundle.

@@ -35,7 +35,7 @@ pub use metrics_exporter_prometheus::PrometheusHandle;
 pub use audit_tap::{AUDIT_COPY, AUDIT_TARGET, AuditTap};
 pub use calls::Calls;
 pub use levels::{LogLevel, LogLevels};
-pub use lines::together;
+pub use lines::{deferred, together};
 pub use logging::{LogFormat, LoggingError, logging, rfc3339};
 pub use recorder::{InstallError, install};
 pub use signatures::{Signatures, signature};
@@ -55,12 +55,26 @@ pub fn build_info(version: &'static str, commit: Option<&'static str>) {
     gauge!(names::BUILD_INFO, "version" => version, "commit" => commit).set(1);
 }
 
-/// Sets the gauge of every kind of condition from the list of this process.
-pub fn conditions() {
-    let current = chancery_conditions::current();
-    for kind in catalogue::of_server() {
-        let is_listed = current.iter().any(|found| found.kind.name == kind.name);
-        gauge!(names::CONDITION, "name" => kind.name).set(u8::from(is_listed));
+/// The gauges of all kinds of conditions.
+#[derive(Default)]
+pub struct ConditionGauges {
+    /// The kinds at the last update.
+    listed: Option<Vec<&'static str>>,
+}
+
+impl ConditionGauges {
+    /// Sets them from the list of this process, if that has changed.
+    pub fn update(&mut self) {
+        let current = chancery_conditions::current();
+        let listed = Vec::from_iter(current.iter().map(|found| found.kind.name));
+        if self.listed.as_ref() == Some(&listed) {
+            return;
+        }
+        for kind in catalogue::of_server() {
+            let is_listed = listed.contains(&kind.name);
+            gauge!(names::CONDITION, "name" => kind.name).set(u8::from(is_listed));
+        }
+        self.listed = Some(listed);
     }
 }
 
@@ -367,7 +381,7 @@ mod tests {
             outage_budget(&[("freshness", a_while)]);
             clock_offset(-3);
             ready(true);
-            conditions();
+            ConditionGauges::default().update();
             authority("x509", 60, false);
             ledger(1, 1);
             old_authority_holders("x509", 1);
@@ -388,6 +402,7 @@ mod tests {
             [
                 CONNECTIONS,
                 CONNECTIONS_REFUSED,
+                names::CONNECTIONS_MAX,
                 names::TLS_HANDSHAKES,
                 names::PLUGIN_UP,
                 names::PLUGIN_RESTARTS,

@@ -18,6 +18,8 @@ pub const RATE_LIMIT: &str = "chancery_rate_limit_total";
 pub const RATE_LIMIT_SECONDS: &str = "chancery_rate_limit_seconds";
 /// Open connections.
 pub const CONNECTIONS: &str = "chancery_connections";
+/// Limit of connections.
+pub const CONNECTIONS_MAX: &str = "chancery_connections_max";
 /// Refused connections.
 pub const CONNECTIONS_REFUSED: &str = "chancery_connections_refused_total";
 /// TLS handshakes of listeners.
@@ -255,10 +257,16 @@ pub const DECLARED: &[Metric] = &[
         &["port"],
         "Open connections (port agent, peer or admin)",
     ),
+    gauge(
+        CONNECTIONS_MAX,
+        Unit::Count,
+        &["port"],
+        "Limit of connections (port agent or peer)",
+    ),
     counter(
         CONNECTIONS_REFUSED,
         &["port", "reason"],
-        "Refused connections (reason limit, descriptors, memory, timeout, left, stale, proxy, handshake, protocol or certificate)",
+        "Refused connections (reason limit, descriptors, memory, evicted, timeout, left, stale, proxy, handshake, protocol or certificate)",
     ),
     counter(
         TLS_HANDSHAKES,

@@ -37,7 +37,7 @@ use aws_lc_rs::signature::{
 };
 use bytes::Bytes;
 use chancery_transport::comparison::{Scheduling, Server};
-use chancery_transport::{AgentPortLimits, Limits};
+use chancery_transport::{AgentPortLimits, Limits, Resources};
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use futures::future::{BoxFuture, join_all};
 use http::{HeaderMap, Request, Response};
@@ -221,17 +221,23 @@ async fn accept(
     acceptor: TlsAcceptor,
     service: TestService,
 ) {
-    let limits = Limits::of_agents(&AgentPortLimits {
-        max_connections: 10_000,
-        max_connections_per_source: 10_000,
+    let settings = AgentPortLimits {
+        max_connections: Some(10_000),
+        derived_connections_min: 0,
+        max_connections_per_source: Some(10_000),
         max_anonymous_connections_per_source: 10_000,
         max_handshakes: 10_000,
         handshake_timeout: Duration::from_secs(60),
         max_streams_per_connection: 100,
         max_connection_age: Duration::from_secs(3_600),
         connection_drain: Duration::ZERO,
-        max_memory: 0,
-    });
+        max_memory: None,
+    };
+    let resources = Resources {
+        memory_bytes: None,
+        open_files: u64::MAX,
+    };
+    let limits = Limits::of_agents(&settings, resources);
     let server = Arc::new(Server::new(scheduling, acceptor, limits));
     loop {
         let (stream, _) = listener.accept().await.unwrap();

@@ -3,7 +3,7 @@
 
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,19 +14,23 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tower::util::Either;
 
-use super::admission::{Admission, AdmittedConnection, UnknownSource};
+use super::admission::{Admission, AdmittedConnection, HostConnection, UnknownSource};
 use super::descriptors::Rank;
 use super::http2::{self, End, GrpcService};
 use super::limits::Limits;
 use super::memory::MemoryUse;
-use super::metric_names::{CONNECTIONS, CONNECTIONS_REFUSED};
+use super::metric_names::{CONNECTIONS, CONNECTIONS_MAX, CONNECTIONS_REFUSED};
+use super::overflow::{self, ExtraSlot, InformedAgents, Overflow, RefusedCalls, Standing};
 use super::proxy::{ProxyError, TrustedProxies};
 use super::refusal_log::{LINE_INTERVAL, RefusalLog};
 use super::scheduler::{HandshakeScheduler, Priority, SlotQueue};
+use super::usage::Exceeded;
 
-/// Most connections that the kernel has established and nobody has accepted.
-const BACKLOG: u32 = 1_024;
+/// Most connections that the kernel has established and nobody has accepted. Linux lowers it to
+/// `net.core.somaxconn`.
+const BACKLOG: u32 = 65_535;
 /// Pause after `accept` failed for lack of file descriptors or memory, so that the loop does not
 /// use a whole CPU.
 const ACCEPT_ERROR_WAIT: Duration = Duration::from_millis(50);
@@ -42,6 +46,12 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(5);
 const REBIND_WAIT: Duration = Duration::from_millis(200);
 /// How long a refused connection is a condition.
 const REFUSED_FOR: Duration = Duration::from_secs(10);
+/// How long a full port serves an anonymous client, and how long its last calls may take then.
+const BRIEF_AGE: Duration = Duration::from_secs(5);
+/// How long a refused client has for a call that returns the cause.
+const REFUSED_AGE: Duration = Duration::from_secs(2);
+/// Most concurrent calls of both kinds of client.
+const BRIEF_STREAMS_MAX: u32 = 8;
 
 /// Why a port cannot be served.
 #[derive(Debug, thiserror::Error)]
@@ -118,8 +128,7 @@ impl TcpPort {
 /// Why a connection was refused.
 #[derive(Debug)]
 pub(super) enum Refusal {
-    Limit,
-    Memory,
+    Limit(Exceeded),
     Timeout,
     /// The client disconnected before its handshake.
     Left,
@@ -149,6 +158,10 @@ pub(super) trait PortHandler: Send + Sync + 'static {
     /// Whether the client proved no identity that this node knows. The limits for those are
     /// lower.
     fn is_anonymous(&self, extension: &Self::Extension) -> bool;
+    /// Decides which limits apply to the client.
+    fn standing(&self, _extension: &Self::Extension) -> Standing {
+        Standing::Other
+    }
     /// The proxies whose PROXY headers are trusted; `None` if the port does not support them.
     fn proxies(&self) -> Option<&TrustedProxies> {
         None
@@ -164,6 +177,10 @@ pub(super) trait PortHandler: Send + Sync + 'static {
         _seen: u64,
     ) -> impl Future<Output = ()> + Send {
         std::future::pending()
+    }
+    /// Whether the client's handshake would still succeed. `seen` is as in [`Self::until_untrusted`].
+    fn is_still_valid(&self, _client: &Self::Extension, _seen: u64) -> bool {
+        false
     }
     /// Performs the TLS handshake.
     fn handshake(
@@ -184,9 +201,18 @@ pub(super) async fn run<P: PortHandler, S: GrpcService>(
 ) -> Result<(), ListenError> {
     let address = port.local_addr();
     let connections = TaskTracker::new();
-    let admission = Admission::new(&limits);
+    let overflow = Overflow::new(&limits);
+    metrics::gauge!(CONNECTIONS_MAX, "port" => P::NAME).set(limits.connections_max);
     let shared = Arc::new(Shared {
         handler,
+        admission: Admission::new(&limits),
+        informed: InformedAgents::default(),
+        brief_limits: Limits {
+            streams_max: limits.streams_max.min(BRIEF_STREAMS_MAX),
+            drain: BRIEF_AGE,
+            ..limits.clone()
+        },
+        overflow_queue: SlotQueue::newest_first(limits.handshakes_per_source_max as usize),
         handshake_slots: SlotQueue::new(limits.handshakes_max as usize),
         handshakes: HandshakeScheduler::new(),
         limits,
@@ -233,15 +259,22 @@ pub(super) async fn run<P: PortHandler, S: GrpcService>(
                 count_refused(P::NAME, "descriptors");
                 continue;
             }
-            let Some(admitted) = admission.admit() else {
-                count_refused(P::NAME, "limit");
+            let admitted = shared.admission.admit();
+            let mut extra = overflow.extra_slot();
+            if admitted.is_none() && !extra.take_unidentified(from.ip()) {
+                shared.count_exceeded(Exceeded::Connections);
                 continue;
-            };
+            }
             let (shared, service) = (shared.clone(), service.clone());
             connections.spawn(async move {
                 let open = metrics::gauge!(CONNECTIONS, "port" => P::NAME);
                 open.increment(1.0);
-                shared.serve(stream, from, admitted, service).await;
+                let evicted = extra.evicted();
+                tokio::select! {
+                    biased;
+                    () = evicted.cancelled() => count_refused(P::NAME, "evicted"),
+                    () = shared.serve(stream, from, admitted, &mut extra, service) => {}
+                }
                 open.decrement(1.0);
             });
         }
@@ -268,10 +301,34 @@ pub(super) async fn run<P: PortHandler, S: GrpcService>(
     Ok(())
 }
 
+/// How a connection is served after its handshake.
+enum Verdict {
+    /// As usual. It counts towards the limits until this is dropped.
+    Admitted { _count: Count, _memory: MemoryUse },
+    /// As usual, from the reserve.
+    Reserved,
+    /// For [`BRIEF_AGE`]: its client may be an administrator who signs in, or a department's server that attests.
+    Brief,
+    /// Its calls fail with the cause.
+    Refused(Exceeded),
+}
+
+/// Whose share of the port a connection uses.
+enum Count {
+    Source { _held: AdmittedConnection },
+    Host { _held: HostConnection },
+}
+
 /// What all connections of a port share.
 struct Shared<P> {
     handler: P,
     limits: Limits,
+    /// For connections in the overflow.
+    brief_limits: Limits,
+    admission: Admission,
+    informed: InformedAgents,
+    /// The handshakes of the overflow start through this queue, so that together they get the share of one source.
+    overflow_queue: SlotQueue,
     /// For each handshake in progress. Most of them wait for their client.
     handshake_slots: SlotQueue,
     /// For those that can continue.
@@ -286,7 +343,8 @@ impl<P: PortHandler> Shared<P> {
         &self,
         stream: TcpStream,
         from: SocketAddr,
-        admitted: UnknownSource,
+        admitted: Option<UnknownSource>,
+        extra: &mut ExtraSlot,
         service: S,
     ) {
         // gRPC sends small messages, and the client waits for each response.
@@ -300,34 +358,41 @@ impl<P: PortHandler> Shared<P> {
         let removals = self.handler.root_removals();
         let handshake = tokio::select! {
             () = self.closing.cancelled() => return,
-            handshake = self.handshake(stream, &mut client, admitted) => handshake,
+            // Boxed, so that the task does not keep its memory.
+            handshake = Box::pin(self.handshake(stream, &mut client, admitted, extra)) => handshake,
         };
-        // The last two are held as long as the connection.
-        let (io, extension, connection, _memory) = match handshake {
+        let (io, extension, verdict) = match handshake {
             Ok(connection) => connection,
+            Err(Refusal::Limit(limit)) => return self.count_exceeded(limit),
             Err(refusal) => {
                 let (reason, detail) = refusal.reason();
-                let is_common = matches!(
-                    refusal,
-                    Refusal::Limit
-                        | Refusal::Memory
-                        | Refusal::Timeout
-                        | Refusal::Left
-                        | Refusal::Stale
-                );
+                let is_common =
+                    matches!(refusal, Refusal::Timeout | Refusal::Left | Refusal::Stale);
                 if !is_common && let Some(refusals) = self.refusals.add(client, reason, detail) {
                     refusals.log(P::NAME);
                 }
                 return count_refused(P::NAME, reason);
             }
         };
-        let age_max = self.limits.age(connection.is_anonymous());
+        let (service, limits, age_max) = match verdict {
+            Verdict::Admitted { .. } | Verdict::Reserved => {
+                let age_max = self.limits.age(self.handler.is_anonymous(&extension));
+                (Either::Left(service), &self.limits, age_max)
+            }
+            Verdict::Brief => (Either::Left(service), &self.brief_limits, Some(BRIEF_AGE)),
+            Verdict::Refused(limit) => {
+                self.count_exceeded(limit);
+                let calls = RefusedCalls::new(limit, &self.limits, &self.informed);
+                (Either::Right(calls), &self.brief_limits, Some(REFUSED_AGE))
+            }
+        };
         let served = http2::serve(
             io,
             service,
             extension.clone(),
-            &self.limits,
+            limits,
             age_max,
+            || self.handler.is_still_valid(&extension, removals),
             &self.closing,
         );
         tokio::select! {
@@ -337,6 +402,18 @@ impl<P: PortHandler> Shared<P> {
             end = served => if end == End::Silent {
                 count_refused(P::NAME, "timeout");
             },
+        }
+    }
+
+    /// Counts a connection that was refused at a limit.
+    fn count_exceeded(&self, limit: Exceeded) {
+        self.limits.usage.count_refused(limit);
+        count_refused(P::NAME, limit.reason());
+        // Only the agent port has configurable limits. The limit of memory has a condition of its own.
+        if P::NAME == "agent" && limit != Exceeded::Memory {
+            let cause = overflow::cause(limit, &self.limits);
+            let cause = format_args!("the agent port refuses connections: {cause}");
+            process::CONNECTIONS_REFUSED.note_for(REFUSED_FOR, P::NAME, cause);
         }
     }
 
@@ -353,53 +430,114 @@ impl<P: PortHandler> Shared<P> {
         &self,
         mut stream: TcpStream,
         client: &mut SocketAddr,
-        admitted: UnknownSource,
-    ) -> Result<(P::Io, P::Extension, AdmittedConnection, MemoryUse), Refusal> {
+        admitted: Option<UnknownSource>,
+        extra: &mut ExtraSlot,
+    ) -> Result<(Box<P::Io>, P::Extension, Verdict), Refusal> {
         let limit = self.limits.handshake_timeout;
-        let source = self.identify_source(&mut stream, client, admitted);
+        let source = self.identify_source(&mut stream, client, admitted, extra);
         let source = tokio::time::timeout(limit, source).await;
         let connection = source.map_err(|_| Refusal::Timeout)??;
-        // First the queue of its source, so that one source cannot fill the queue of all.
         let slots = async {
+            let Some(connection) = &connection else {
+                // Clients that stall in the overflow must not hold a slot that an administrator needs.
+                let _turn = self.overflow_queue.acquire(Priority::New).await;
+                return (None, self.handshakes.start().await);
+            };
+            // First the queue of its source, so that one source cannot fill the queue of all.
             let of_source = connection.handshake_slots().await;
             let of_port = self.handshake_slots.acquire(Priority::New).await;
-            (of_source, of_port, self.handshakes.start().await)
+            (Some((of_source, of_port)), self.handshakes.start().await)
         };
-        let (_of_source, _of_port, slot) = while_connected(&stream, slots).await?;
+        let (_of_source_and_port, slot) = while_connected(&stream, slots).await?;
         // The handshake allocates most of a connection's memory.
-        let memory = self.limits.memory.admit().ok_or(Refusal::Memory)?;
+        let admitted = match connection {
+            Some(connection) => {
+                let memory = self.limits.memory.admit().ok_or(Exceeded::Memory);
+                or_overflow(memory, client.ip(), extra)?.map(|memory| (connection, memory))
+            }
+            None => None,
+        };
         let handshake = self.handler.handshake(stream, *client);
         let handshake = self.handshakes.run(slot, handshake, limit);
         let handshake = tokio::time::timeout(limit + QUEUE_WAIT_MAX, handshake).await;
         let handshake = handshake.map_err(|_| Refusal::Timeout)?;
         let (io, extension) = handshake.map_err(|_| Refusal::Timeout)??;
-        let connection = if self.handler.is_anonymous(&extension) {
-            connection.into_anonymous().ok_or(Refusal::Limit)?
-        } else {
-            connection
+        let verdict = self.decide(admitted, &extension, client.ip(), extra)?;
+        // Boxed, because each future that passes it on would keep room for a copy.
+        Ok((Box::new(io), extension, verdict))
+    }
+
+    /// Applies the limits that depend on who the client is. `admitted` is `None` for a connection
+    /// in the overflow, which gets a regular slot if one has become free.
+    fn decide(
+        &self,
+        admitted: Option<(AdmittedConnection, MemoryUse)>,
+        client: &P::Extension,
+        address: IpAddr,
+        extra: &mut ExtraSlot,
+    ) -> Result<Verdict, Refusal> {
+        let (mut connection, memory) = match admitted {
+            Some((connection, memory)) => (Ok(connection), Some(memory)),
+            None => (
+                count_for(self.admission.admit(), address),
+                self.limits.memory.admit(),
+            ),
         };
-        Ok((io, extension, connection, memory))
+        let is_anonymous = self.handler.is_anonymous(client);
+        if is_anonymous {
+            connection = connection.and_then(|one| one.into_anonymous().ok_or(Exceeded::Anonymous));
+        }
+        let standing = match &connection {
+            Ok(connection) if memory.is_some() && !connection.is_source_busy() => Standing::Other,
+            _ => self.handler.standing(client),
+        };
+        let of_host = match &standing {
+            Standing::Host(id) => self.admission.admit_host(id),
+            Standing::Reserved(_) | Standing::Other => None,
+        };
+        let count = match of_host {
+            Some(_held) => Ok(Count::Host { _held }),
+            None => connection.map(|_held| Count::Source { _held }),
+        };
+        let limit = match (count, memory) {
+            (Ok(_count), Some(_memory)) => {
+                extra.release();
+                return Ok(Verdict::Admitted { _count, _memory });
+            }
+            (Ok(_), None) => Exceeded::Memory,
+            (Err(limit), _) => limit,
+        };
+        let verdict = match standing {
+            Standing::Reserved(group) => extra.take_reserved(group).then_some(Verdict::Reserved),
+            Standing::Host(id) if self.informed.contains(&id) => None,
+            _ if is_anonymous && limit.is_of_port() => {
+                extra.take_unidentified(address).then_some(Verdict::Brief)
+            }
+            _ => extra.take_refused().then_some(Verdict::Refused(limit)),
+        };
+        verdict.ok_or(Refusal::Limit(limit))
     }
 
     /// Reads the PROXY header, if there is one, counts the connection for its client's address,
     /// and waits for the client's first byte. `client` is the connection's address, and then the
-    /// one in the header.
+    /// one in the header. Returns `None` for a connection in the overflow.
     async fn identify_source(
         &self,
         stream: &mut TcpStream,
         client: &mut SocketAddr,
-        admitted: UnknownSource,
-    ) -> Result<AdmittedConnection, Refusal> {
+        admitted: Option<UnknownSource>,
+        extra: &mut ExtraSlot,
+    ) -> Result<Option<AdmittedConnection>, Refusal> {
         let from = *client;
         let connection = match self.handler.proxies() {
             // The address of the client is in the proxy's header.
             Some(proxies) if proxies.contain(from.ip()) => {
                 *client = proxies.client(stream, from).await?;
                 client.set_ip(client.ip().to_canonical());
-                admitted.count_for(client.ip()).ok_or(Refusal::Limit)?
+                or_overflow(count_for(admitted, client.ip()), client.ip(), extra)?
             }
             proxies => {
-                let connection = admitted.count_for(from.ip()).ok_or(Refusal::Limit)?;
+                let connection = or_overflow(count_for(admitted, from.ip()), from.ip(), extra)?;
                 if let Some(proxies) = proxies {
                     proxies.client(stream, from).await?;
                 }
@@ -409,6 +547,29 @@ impl<P: PortHandler> Shared<P> {
         // A silent client takes no handshake slot.
         stream.peek(&mut [0]).await.map_err(Refusal::Handshake)?;
         Ok(connection)
+    }
+}
+
+/// Counts a connection for its address. `admitted` is `None` if the port was full.
+fn count_for(
+    admitted: Option<UnknownSource>,
+    address: IpAddr,
+) -> Result<AdmittedConnection, Exceeded> {
+    let admitted = admitted.ok_or(Exceeded::Connections)?;
+    admitted.count_for(address).ok_or(Exceeded::Source)
+}
+
+/// Moves a connection that exceeds a limit to the overflow and returns `None`, or refuses it if the
+/// port has no overflow.
+fn or_overflow<T>(
+    admitted: Result<T, Exceeded>,
+    address: IpAddr,
+    extra: &mut ExtraSlot,
+) -> Result<Option<T>, Refusal> {
+    match admitted {
+        Ok(admitted) => Ok(Some(admitted)),
+        Err(_) if extra.take_unidentified(address) => Ok(None),
+        Err(limit) => Err(Refusal::Limit(limit)),
     }
 }
 
@@ -451,8 +612,7 @@ impl Refusal {
     /// The metric's label, and details for the log.
     fn reason(&self) -> (&'static str, String) {
         match self {
-            Self::Limit => ("limit", String::new()),
-            Self::Memory => ("memory", String::new()),
+            Self::Limit(limit) => (limit.reason(), String::new()),
             Self::Timeout => ("timeout", String::new()),
             Self::Left => ("left", String::new()),
             Self::Stale => ("stale", String::new()),
@@ -467,7 +627,7 @@ impl Refusal {
 /// Counts a refused connection.
 pub(super) fn count_refused(port: &'static str, reason: &'static str) {
     metrics::counter!(CONNECTIONS_REFUSED, "port" => port, "reason" => reason).increment(1);
-    if reason == "limit" {
+    if reason == "limit" && port != "agent" {
         let cause = format_args!("the {port} port has reached its limit of connections");
         process::CONNECTIONS_REFUSED.note_for(REFUSED_FOR, port, cause);
     }

@@ -1,24 +1,27 @@
-//! Limits on connections, in total and per source.
+//! Limits on connections, in total, per source and per host.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use chancery_identity::id::SpiffeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::limits::Limits;
 use super::scheduler::{Priority, Slot, SlotQueue};
 use super::source::Source;
+use super::usage::OpenConnection;
 
 /// Counts connections in total and by source.
 #[derive(Debug, Clone)]
 pub(super) struct Admission {
-    total: Arc<Semaphore>,
     anonymous: Arc<Semaphore>,
     limits: Arc<Limits>,
     sources: Sources,
+    hosts: Hosts,
 }
 
+type Hosts = Arc<Mutex<BTreeMap<SpiffeId, u32>>>;
 type Sources = Arc<Mutex<BTreeMap<Source, Count>>>;
 
 /// Connections of one source.
@@ -35,7 +38,7 @@ struct Count {
 #[derive(Debug)]
 pub(super) struct UnknownSource {
     admission: Admission,
-    total: OwnedSemaphorePermit,
+    total: OpenConnection,
 }
 
 /// An admitted connection. Counts until it is dropped.
@@ -46,25 +49,50 @@ pub(super) struct AdmittedConnection {
     anonymous: Option<OwnedSemaphorePermit>,
     admission: Admission,
     handshake_slots: [Option<SlotQueue>; 2],
-    _total: OwnedSemaphorePermit,
+    _total: OpenConnection,
+}
+
+/// A connection of an attested agent that counts for its ID, and not for its source. Counts until
+/// it is dropped.
+#[derive(Debug)]
+pub(super) struct HostConnection {
+    id: SpiffeId,
+    hosts: Hosts,
+    _total: OpenConnection,
 }
 
 impl Admission {
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
-            total: Arc::new(Semaphore::new(limits.connections_max as usize)),
             anonymous: Arc::new(Semaphore::new(limits.anonymous_max as usize)),
             limits: Arc::new(Limits::clone(limits)),
             sources: Arc::default(),
+            hosts: Arc::default(),
         }
     }
 
     /// Admits a new connection; `None` if there are too many.
     pub(super) fn admit(&self) -> Option<UnknownSource> {
-        let total = self.total.clone().try_acquire_owned().ok()?;
+        let total = self.limits.usage.add(self.limits.connections_max)?;
         Some(UnknownSource {
             admission: self.clone(),
             total,
+        })
+    }
+
+    /// Admits a connection of the agent `id`; `None` if that agent, or the port, has too many.
+    pub(super) fn admit_host(&self, id: &SpiffeId) -> Option<HostConnection> {
+        let mut hosts = chancery_base::lock(&self.hosts);
+        let count = hosts.get(id).copied().unwrap_or(0);
+        if count >= self.limits.connections_per_host_max {
+            return None;
+        }
+        let total = self.limits.usage.add(self.limits.connections_max)?;
+        hosts.insert(id.clone(), count + 1);
+        Some(HostConnection {
+            id: id.clone(),
+            hosts: Arc::clone(&self.hosts),
+            _total: total,
         })
     }
 
@@ -131,9 +159,17 @@ impl AdmittedConnection {
         Some(self)
     }
 
-    /// Whether it counts as anonymous.
-    pub(super) fn is_anonymous(&self) -> bool {
-        self.anonymous.is_some()
+    /// Whether one of its sources has used more than half of its limit. Agents then count for their
+    /// IDs, which leaves the other half to clients that are still in their handshake or anonymous.
+    pub(super) fn is_source_busy(&self) -> bool {
+        let sources = lock(&self.admission.sources);
+        let limits = &self.admission.limits;
+        Source::of(self.address).any(|source| {
+            let max = source.slots(limits.connections_per_source_max, limits.connections_max);
+            sources
+                .get(&source)
+                .is_some_and(|count| count.all > max / 2)
+        })
     }
 
     /// Waits for a handshake slot of its address, and then for one of its subnet.
@@ -148,6 +184,18 @@ impl AdmittedConnection {
 
 fn lock(sources: &Mutex<BTreeMap<Source, Count>>) -> MutexGuard<'_, BTreeMap<Source, Count>> {
     sources.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Drop for HostConnection {
+    fn drop(&mut self) {
+        let mut hosts = chancery_base::lock(&self.hosts);
+        match hosts.get_mut(&self.id) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => {
+                hosts.remove(&self.id);
+            }
+        }
+    }
 }
 
 impl Drop for AdmittedConnection {
@@ -290,6 +338,26 @@ mod tests {
                 .and_then(AdmittedConnection::into_anonymous),
         );
         assert!(admission.sources.lock().unwrap().is_empty());
+    }
+
+    #[test]
+    fn admit_host_above_its_limit_is_refused_until_one_is_dropped() {
+        let admission = Admission::new(&Limits {
+            connections_per_host_max: 2,
+            ..limits(3, 1)
+        });
+        let [a, b] = ["a", "b"].map(|name| {
+            SpiffeId::parse(&format!("spiffe://example.org/spire/agent/{name}")).unwrap()
+        });
+        let first = admission.admit_host(&a).unwrap();
+        let second = admission.admit_host(&a).unwrap();
+        assert!(admission.admit_host(&a).is_none(), "third of one host");
+        let other = admission.admit_host(&b).unwrap();
+        assert!(admission.admit_host(&b).is_none(), "fourth in total");
+        drop(first);
+        assert!(admission.admit_host(&a).is_some());
+        drop((second, other));
+        assert!(admission.hosts.lock().unwrap().is_empty());
     }
 
     #[test]

@@ -19,6 +19,7 @@ use super::descriptors::Rank;
 use super::http2::GrpcService;
 use super::limits::Limits;
 use super::other_node::SentAway;
+use super::overflow::{Standing, Standings};
 use super::proxy::TrustedProxies;
 use super::sign_in_tls::key_of;
 use super::tls::{ALPN_HTTP2, TlsState};
@@ -49,6 +50,7 @@ pub async fn serve_agents<S: GrpcService>(
         tls,
         clock,
         proxies: TrustedProxies::new(proxies),
+        standings: limits.standings.clone(),
     };
     let service = tower::service_fn(move |request| {
         let finish = away.follow(&request);
@@ -63,6 +65,7 @@ struct AgentPort {
     tls: Arc<TlsState>,
     clock: Arc<dyn Clock>,
     proxies: TrustedProxies,
+    standings: Standings,
 }
 
 impl PortHandler for AgentPort {
@@ -84,6 +87,10 @@ impl PortHandler for AgentPort {
         matches!(caller, Caller::Anonymous(_) | Caller::Key(_))
     }
 
+    fn standing(&self, caller: &Caller) -> Standing {
+        self.standings.of(caller)
+    }
+
     fn proxies(&self) -> Option<&TrustedProxies> {
         Some(&self.proxies)
     }
@@ -102,6 +109,16 @@ impl PortHandler for AgentPort {
         self.tls
             .until_untrusted(caller.chain(), connected_at, seen)
             .await;
+    }
+
+    fn is_still_valid(&self, caller: &Caller, seen: u64) -> bool {
+        let Caller::Certificate(caller) = caller else {
+            return false;
+        };
+        let now = self.clock.now_unix_ms().div_euclid(1_000);
+        self.tls.has_identity()
+            && (caller.not_before()..=caller.not_after()).contains(&now)
+            && (self.tls.removals() == seen || self.tls.is_trusted(caller.chain(), now))
     }
 
     async fn handshake(

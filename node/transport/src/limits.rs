@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use chancery_base::environment::random;
 
+use super::capacity::{CONNECTIONS_MIN, Capacity, LimitedBy, Resources};
 use super::descriptors::Descriptors;
 use super::memory::Memory;
+use super::overflow::Standings;
+use super::usage::PortUsage;
 
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -18,22 +21,25 @@ const OPEN_STREAM_WINDOW_BYTES: u32 = 64 << 10;
 const OPEN_CONNECTION_WINDOW_BYTES: u32 = 256 << 10;
 /// Agents have one call in progress, rarely two.
 const CALLS_IN_CONNECTION_TASK_MAX: usize = 8;
-/// File descriptors for everything but agents: the store, peers, administrators, the PKCS#11
-/// token.
-const DESCRIPTORS_RESERVED: u64 = 512;
 /// One source may have this fraction of the handshakes. So it takes as many sources to block
 /// all others.
 const HANDSHAKE_SOURCES_MIN: u32 = 8;
-/// Lowest maximum of connections, however few descriptors there are.
-const CONNECTIONS_MIN: u32 = 64;
+/// The default of `api.max_connections_per_source`.
+const CONNECTIONS_PER_SOURCE: u32 = 2_000;
+/// With that default, so many connections of each attested agent do not count for its source.
+const CONNECTIONS_PER_HOST: u32 = 8;
+/// The default of `api.max_memory_mib`, in percent of the memory.
+const MEMORY_PERCENT: u64 = 90;
 
 /// The configured limits of the agent port. [`Limits::of_agents`] derives the others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentPortLimits {
-    /// Most open connections.
-    pub max_connections: u32,
-    /// Most open connections per source.
-    pub max_connections_per_source: u32,
+    /// Most open connections; `None` to derive that from the [`Resources`].
+    pub max_connections: Option<u32>,
+    /// A lack of memory does not reduce a derived limit below this.
+    pub derived_connections_min: u32,
+    /// Most open connections per source; `None` for the default, which exempts attested agents.
+    pub max_connections_per_source: Option<u32>,
     /// Most of these without a client certificate.
     pub max_anonymous_connections_per_source: u32,
     /// Most concurrent handshakes.
@@ -47,7 +53,26 @@ pub struct AgentPortLimits {
     /// Time for its calls to finish then.
     pub connection_drain: Duration,
     /// Size of the process, in bytes, above which new connections are refused; 0 means unlimited.
-    pub max_memory: u64,
+    /// `None` to derive it, if `max_connections` is derived too.
+    pub max_memory: Option<u64>,
+}
+
+impl AgentPortLimits {
+    /// The derived limit of connections assumes idle ones. This limit also covers a large state, and a mass reconnect.
+    fn memory(&self, resources: Resources) -> Memory {
+        match (
+            self.max_memory,
+            self.max_connections,
+            resources.memory_bytes,
+        ) {
+            (Some(configured), ..) => Memory::capped(configured, CONNECTIONS_MIN),
+            (None, None, Some(bytes)) => Memory::capped(
+                bytes / 100 * MEMORY_PERCENT,
+                self.derived_connections_min.max(CONNECTIONS_MIN),
+            ),
+            (None, ..) => Memory::default(),
+        }
+    }
 }
 
 /// The limits of one port.
@@ -55,6 +80,14 @@ pub struct AgentPortLimits {
 pub struct Limits {
     /// Most open connections.
     pub connections_max: u32,
+    /// What determines that number.
+    pub limited_by: LimitedBy,
+    /// Most further connections whose clients are unidentified or refused; see `overflow`.
+    pub overflow_max: u32,
+    /// Most further connections of administrators and departments.
+    pub reserve_max: u32,
+    /// Most connections of one attested agent that do not count for its source.
+    pub connections_per_host_max: u32,
     /// Most open connections per source: an IPv4 address, or a /64 of IPv6.
     pub connections_per_source_max: u32,
     /// Most of these that are anonymous: without a client certificate, or on the peer port with
@@ -90,6 +123,10 @@ pub struct Limits {
     pub descriptors: Descriptors,
     /// The memory that the process may use.
     pub memory: Memory,
+    /// Identifies administrators, departments and attested agents.
+    pub standings: Standings,
+    /// Counts the open and the refused connections.
+    pub usage: PortUsage,
 }
 
 impl Limits {
@@ -98,12 +135,33 @@ impl Limits {
     pub const SHUTDOWN_DRAIN: Duration = Duration::from_secs(8);
 
     /// The limits of the agent port.
-    pub fn of_agents(api: &AgentPortLimits) -> Self {
+    pub fn of_agents(api: &AgentPortLimits, resources: Resources) -> Self {
+        let capacity = Capacity::of(resources, api.max_connections, api.derived_connections_min);
+        if let Some(configured) = api.max_connections
+            && configured > capacity.connections
+        {
+            tracing::warn!(
+                configured,
+                connections = capacity.connections,
+                descriptors = resources.open_files,
+                "api.max_connections is above what the limit of open files allows; raise that limit"
+            );
+        }
+        let per_source = api
+            .max_connections_per_source
+            .unwrap_or(CONNECTIONS_PER_SOURCE);
         Self {
-            connections_max: api.max_connections,
-            connections_per_source_max: api.max_connections_per_source,
-            anonymous_per_source_max: api.max_anonymous_connections_per_source,
-            anonymous_max: api.max_connections,
+            connections_max: capacity.connections,
+            limited_by: capacity.limited_by,
+            overflow_max: capacity.overflow,
+            reserve_max: capacity.reserve,
+            connections_per_host_max: match api.max_connections_per_source {
+                Some(_) => 0,
+                None => CONNECTIONS_PER_HOST,
+            },
+            connections_per_source_max: per_source,
+            anonymous_per_source_max: api.max_anonymous_connections_per_source.min(per_source),
+            anonymous_max: capacity.connections,
             anonymous_age_max: None,
             handshakes_max: api.max_handshakes,
             handshakes_per_source_max: api.max_handshakes.div_ceil(HANDSHAKE_SOURCES_MIN),
@@ -117,27 +175,10 @@ impl Limits {
             keep_alive_interval: KEEP_ALIVE_INTERVAL,
             keep_alive_timeout: KEEP_ALIVE_TIMEOUT,
             descriptors: Descriptors::default(),
-            memory: Memory::capped(api.max_memory),
+            memory: api.memory(resources),
+            standings: Standings::default(),
+            usage: PortUsage::default(),
         }
-    }
-
-    /// Lowers the number of connections to what `descriptors`, the process's limit of open files,
-    /// allows. At that limit, neither connections nor the store's files can be opened.
-    #[must_use]
-    pub fn within(mut self, descriptors: u64) -> Self {
-        let left = descriptors.saturating_sub(DESCRIPTORS_RESERVED);
-        let left = u32::try_from(left).unwrap_or(u32::MAX).max(CONNECTIONS_MIN);
-        if left < self.connections_max {
-            tracing::warn!(
-                configured = self.connections_max,
-                connections = left,
-                descriptors,
-                "api.max_connections is above what the limit of open files allows; raise that limit"
-            );
-            self.connections_max = left;
-            self.connections_per_source_max = self.connections_per_source_max.min(left);
-        }
-        self
     }
 
     /// Shares the process's file descriptors with its other ports.
@@ -152,6 +193,10 @@ impl Limits {
     pub fn of_peers() -> Self {
         Self {
             connections_max: 1_024,
+            limited_by: LimitedBy::Setting,
+            overflow_max: 0,
+            reserve_max: 0,
+            connections_per_host_max: 0,
             connections_per_source_max: 64,
             anonymous_per_source_max: 16,
             anonymous_max: 128,
@@ -170,6 +215,8 @@ impl Limits {
             keep_alive_timeout: KEEP_ALIVE_TIMEOUT,
             descriptors: Descriptors::default(),
             memory: Memory::default(),
+            standings: Standings::default(),
+            usage: PortUsage::default(),
         }
     }
 
@@ -177,6 +224,10 @@ impl Limits {
     pub fn of_admins() -> Self {
         Self {
             connections_max: 128,
+            limited_by: LimitedBy::Setting,
+            overflow_max: 0,
+            reserve_max: 0,
+            connections_per_host_max: 0,
             connections_per_source_max: 128,
             anonymous_per_source_max: 128,
             anonymous_max: 128,
@@ -194,6 +245,8 @@ impl Limits {
             keep_alive_timeout: KEEP_ALIVE_TIMEOUT,
             descriptors: Descriptors::default(),
             memory: Memory::default(),
+            standings: Standings::default(),
+            usage: PortUsage::default(),
         }
     }
 
@@ -231,23 +284,5 @@ mod tests {
             let age = limits.age(true).unwrap().as_secs();
             assert!((27..=33).contains(&age), "{age} s");
         }
-    }
-
-    #[test]
-    fn within_limits_connections_by_open_files() {
-        let limits = |configured, per_source| Limits {
-            connections_max: configured,
-            connections_per_source_max: per_source,
-            ..Limits::of_peers()
-        };
-        let within = |configured, per_source, descriptors| {
-            let limits = limits(configured, per_source).within(descriptors);
-            (limits.connections_max, limits.connections_per_source_max)
-        };
-        assert_eq!(within(10_000, 2_000, 10_512), (10_000, 2_000));
-        assert_eq!(within(10_000, 2_000, 10_511), (9_999, 2_000));
-        assert_eq!(within(10_000, 2_000, 1_024), (512, 512));
-        assert_eq!(within(10_000, 2_000, 100), (64, 64));
-        assert_eq!(within(10_000, 2_000, u64::MAX), (10_000, 2_000));
     }
 }

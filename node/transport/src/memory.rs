@@ -10,11 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chancery_conditions::catalogue::server::MEMORY_LIMIT_REACHED;
+use tokio::sync::Notify;
 
-/// Connections that are always accepted: otherwise a server whose registry alone is above the limit
-/// would serve nobody.
-const CONNECTIONS_MIN: usize = 64;
-/// How often the size of the process is read. Too short for handshakes to add much memory.
+/// How often the size of the process is read while clients connect. Too short for handshakes to add much memory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The memory limit of this process. Cheap to clone; the default is unlimited.
@@ -22,6 +20,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Memory {
     /// Bytes; `None` if unlimited.
     limit: Option<u64>,
+    /// Connections that are always accepted: otherwise a server whose registry alone is above the
+    /// limit would serve nobody.
+    connections_min: usize,
     state: Arc<State>,
 }
 
@@ -29,6 +30,8 @@ pub struct Memory {
 struct State {
     /// Connections now.
     open: AtomicUsize,
+    /// Notified by each new connection.
+    connected: Notify,
     /// Set while connections are limited.
     full: Mutex<Option<Full>>,
 }
@@ -54,22 +57,20 @@ impl Drop for MemoryUse {
 impl Memory {
     /// A limit of so many bytes; 0 means unlimited.
     #[must_use]
-    pub fn capped(limit: u64) -> Self {
+    pub fn capped(limit: u64, connections_min: u32) -> Self {
         Self {
             limit: (limit > 0).then_some(limit),
+            connections_min: connections_min as usize,
             state: Arc::default(),
         }
     }
 
-    /// Checks the size of the process periodically. Never returns if there is a limit.
+    /// Checks the size of the process while clients connect or are refused. Never returns if there is a limit.
     pub async fn watch(self) {
         if self.limit.is_none() {
             return;
         }
-        let mut ticks = tokio::time::interval(CHECK_INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
             let Some(bytes) = resident() else {
                 tracing::error!(
                     "cannot read the size of this process from /proc/self/status: api.max_memory_mib has no effect"
@@ -77,12 +78,17 @@ impl Memory {
                 return;
             };
             self.check(bytes);
+            if self.full().is_none() {
+                self.state.connected.notified().await;
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
     /// Admits one more connection; `None` if there is no memory for it.
     pub(super) fn admit(&self) -> Option<MemoryUse> {
         let open = self.state.open.fetch_add(1, Ordering::Relaxed);
+        self.state.connected.notify_one();
         // Dropped, and so not counted, if it is refused.
         let admitted = MemoryUse(Arc::clone(&self.state));
         let full = *self.full();
@@ -105,10 +111,10 @@ impl Memory {
         if let Some(full) = full.as_mut().filter(|full| bytes > full.peak) {
             full.peak = bytes;
             if open >= full.connections_max {
-                full.connections_max = (open - open / 16).max(CONNECTIONS_MIN);
+                full.connections_max = (open - open / 16).max(self.connections_min);
             }
         } else if full.is_none() && bytes > limit {
-            let connections_max = open.max(CONNECTIONS_MIN);
+            let connections_max = open.max(self.connections_min);
             tracing::warn!(
                 bytes,
                 limit,
@@ -148,7 +154,7 @@ mod tests {
 
     #[test]
     fn check_above_limit_keeps_the_number_of_connections() {
-        let memory = Memory::capped(1_000);
+        let memory = Memory::capped(1_000, 64);
         let mut open: Vec<MemoryUse> = (0..100).map(|_| memory.admit().unwrap()).collect();
         memory.check(1_000);
         open.push(memory.admit().unwrap());
@@ -175,15 +181,15 @@ mod tests {
 
     #[test]
     fn admit_tiny_limit_accepts_some_connections() {
-        let memory = Memory::capped(1);
+        let memory = Memory::capped(1, 64);
         memory.check(1 << 30);
         let open: Vec<_> = std::iter::from_fn(|| memory.admit()).take(1_000).collect();
-        assert_eq!(open.len(), CONNECTIONS_MIN);
+        assert_eq!(open.len(), 64);
     }
 
     #[test]
     fn admit_without_limit_accepts_all() {
-        let memory = Memory::capped(0);
+        let memory = Memory::capped(0, 64);
         memory.check(u64::MAX);
         assert!(memory.admit().is_some());
         assert!(resident().unwrap() > 1 << 20);

@@ -41,6 +41,7 @@ mod federation;
 mod federation_endpoint;
 mod federation_partner;
 mod full_backup;
+mod full_port;
 mod host_faults;
 mod host_names;
 mod http_clients;

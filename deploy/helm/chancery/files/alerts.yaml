@@ -928,6 +928,14 @@ groups:
           summary: "A server refuses calls because too many SVIDs wait to be signed."
           description: "Add servers or a faster HSM, or run `chancery issuance mode intermediate`."
           runbook_url: docs/reference/pacing.md#signing-order
+      - alert: ChanceryConnectionsNearLimit
+        expr: max by (job) (chancery_condition{name="connections_near_limit"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Hosts use 80 % of the connections that a server admits, or that the cluster would admit after the loss of one server."
+          description: "Give the servers more memory or open files, raise `api.max_connections` if it is set, or add servers."
+          runbook_url: docs/reference/pacing.md#connections
       - alert: ChanceryOpenFilesLow
         expr: max by (job) (chancery_condition{name="open_files_low"}) == 1
         for: 2m
@@ -935,14 +943,14 @@ groups:
         annotations:
           summary: "A server is close to its limit of open files and refuses agents."
           description: "Raise the limit, for example with `LimitNOFILE`."
-          runbook_url: docs/reference/pacing.md#memory
+          runbook_url: docs/reference/pacing.md#connections
       - alert: ChanceryMemoryLimitReached
         expr: max by (job) (chancery_condition{name="memory_limit_reached"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "A server has reached `api.max_memory_mib` and refuses more agents."
-          description: "Raise the limit, or add servers."
+          description: "Give the server more memory, raise that limit if it is set, or add servers."
           runbook_url: docs/reference/pacing.md#memory
       - alert: ChanceryAdminSocketExposed
         expr: max by (job) (chancery_condition{name="admin_socket_exposed"}) == 1

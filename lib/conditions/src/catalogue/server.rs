@@ -56,14 +56,19 @@ kinds! {
         remedy: "Add servers or a faster HSM, or run `chancery issuance mode intermediate`.",
         runbook: "reference/pacing.md#signing-order";
 
+    CONNECTIONS_NEAR_LIMIT: "connections_near_limit", Warning,
+        meaning: "Hosts use 80 % of the connections that a server admits, or that the cluster would admit after the loss of one server.",
+        remedy: "Give the servers more memory or open files, raise `api.max_connections` if it is set, or add servers.",
+        runbook: "reference/pacing.md#connections";
+
     OPEN_FILES_LOW: "open_files_low", Critical,
         meaning: "A server is close to its limit of open files and refuses agents.",
         remedy: "Raise the limit, for example with `LimitNOFILE`.",
-        runbook: "reference/pacing.md#memory";
+        runbook: "reference/pacing.md#connections";
 
     MEMORY_LIMIT_REACHED: "memory_limit_reached", Warning,
         meaning: "A server has reached `api.max_memory_mib` and refuses more agents.",
-        remedy: "Raise the limit, or add servers.",
+        remedy: "Give the server more memory, raise that limit if it is set, or add servers.",
         runbook: "reference/pacing.md#memory";
 
     ADMIN_SOCKET_EXPOSED: "admin_socket_exposed", Warning,

@@ -3,7 +3,7 @@
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::{AgentPortLimits, Descriptors};
+use crate::{AgentPortLimits, Descriptors, Resources};
 
 /// The HTTP/2 preface: magic and empty SETTINGS.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -127,17 +127,22 @@ async fn windows(stream: &mut ClientStream) -> (u32, u32) {
 async fn flow_control_windows_are_small() {
     let ca = TestCa::new("example.org");
     let settings = AgentPortLimits {
-        max_connections: 100,
-        max_connections_per_source: 100,
+        max_connections: Some(100),
+        derived_connections_min: 0,
+        max_connections_per_source: Some(100),
         max_anonymous_connections_per_source: 100,
         max_handshakes: 100,
         handshake_timeout: TIME_LIMIT,
         max_streams_per_connection: 100,
         max_connection_age: TIME_LIMIT,
         connection_drain: TIME_LIMIT,
-        max_memory: 0,
+        max_memory: None,
     };
-    let server = Server::start(&ca, Limits::of_agents(&settings), Echo).await;
+    let resources = Resources {
+        memory_bytes: None,
+        open_files: 1_024,
+    };
+    let server = Server::start(&ca, Limits::of_agents(&settings, resources), Echo).await;
     let mut stream = stream(server.address).await;
     let read = tokio::time::timeout(TIME_LIMIT, windows(&mut stream)).await;
     assert_eq!(read.unwrap(), (64 << 10, 256 << 10));

@@ -1,7 +1,11 @@
 //! The agent port over real sockets.
 
+#[path = "age_tests.rs"]
+mod ages;
 #[path = "limit_tests.rs"]
 mod limits;
+#[path = "overflow_tests.rs"]
+mod overflow;
 #[path = "proxy_tests.rs"]
 mod proxies;
 

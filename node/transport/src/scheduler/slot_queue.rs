@@ -34,6 +34,8 @@ pub(crate) struct SlotQueue(Arc<Mutex<State>>);
 #[derive(Debug)]
 struct State {
     free: usize,
+    /// See [`OVERLOAD_WAIT`].
+    overload_wait: Duration,
     /// Number of the next client.
     next_number: u64,
     /// By priority, then in order of arrival.
@@ -52,8 +54,18 @@ struct Waiting<'a> {
 
 impl SlotQueue {
     pub(crate) fn new(slots: usize) -> Self {
+        Self::with_overload_wait(slots, OVERLOAD_WAIT)
+    }
+
+    /// Always last in, first out. For a queue whose oldest clients are evicted.
+    pub(crate) fn newest_first(slots: usize) -> Self {
+        Self::with_overload_wait(slots, Duration::ZERO)
+    }
+
+    fn with_overload_wait(slots: usize, overload_wait: Duration) -> Self {
         Self(Arc::new(Mutex::new(State {
             free: slots,
+            overload_wait,
             next_number: 0,
             waiting: BTreeMap::new(),
         })))
@@ -109,7 +121,7 @@ impl SlotQueue {
 impl State {
     fn next(&mut self) -> Option<oneshot::Sender<Slot>> {
         let ((priority, _), (since, _)) = self.waiting.first_key_value()?;
-        let is_first_next = *priority == Priority::Started || since.elapsed() < OVERLOAD_WAIT;
+        let is_first_next = *priority == Priority::Started || since.elapsed() < self.overload_wait;
         let (_, (_, next)) = if is_first_next {
             self.waiting.pop_first()
         } else {

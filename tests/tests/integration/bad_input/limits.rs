@@ -4,6 +4,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use chancery_api::chancery::inspect::v1::GetActivityRequest;
+use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use chancery_api::spire::api::server::agent::v1 as agent_api;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
@@ -13,7 +15,7 @@ use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::server::svid::v1 as svid_api;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_tests::agent::attest_call;
-use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually, pace};
 use chancery_tests::tls::{connect, connect_behind};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
@@ -269,35 +271,97 @@ async fn rate_limits_when_disabled_do_not_apply() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Makes a call that every caller may make, and returns the connection.
+async fn served(channel: Channel) -> Result<Channel, Status> {
+    let request = GetBundleRequest { output_mask: None };
+    BundleClient::new(channel.clone())
+        .get_bundle(request)
+        .await?;
+    Ok(channel)
+}
+
 #[tokio::test]
 async fn connections_over_memory_limit_are_refused_and_open_ones_kept() -> anyhow::Result<()> {
     // Less memory than the node needs without any connection.
-    let cap = "max_memory_mib = 1\nmax_anonymous_connections_per_source = 500";
-    let node = Running::start("", cap, "").await?;
+    let node = Running::start("", "max_memory_mib = 1", "").await?;
+    let (agent, api) = (node.agent().await?, node.api());
     let mut open = Vec::new();
-    while let Ok(channel) = node.anonymous().await {
-        open.push(channel);
+    let refused = loop {
+        match served(agent.connect(&api).await?).await {
+            Ok(channel) => open.push(channel),
+            Err(status) => break status,
+        }
         ensure!(open.len() < 500, "no connection was refused");
-    }
+    };
     // Connections from the start of the node may still have been open.
     ensure!(
         (50..=64).contains(&open.len()),
         "{} connections were accepted",
         open.len()
     );
+    ensure!(
+        refused.message().contains("api.max_memory_mib"),
+        "{refused:?}"
+    );
     let metrics = node.metrics()?;
     ensure!(metrics.contains("reason=\"memory\""), "{metrics}");
     for channel in &open {
-        let request = GetBundleRequest { output_mask: None };
-        BundleClient::new(channel.clone())
-            .get_bundle(request)
-            .await?;
+        served(channel.clone()).await?;
     }
     // A closed connection makes room for a new one.
     open.truncate(1);
-    let room = || async { Ok(node.anonymous().await.ok()) };
+    let room = || async { Ok(Some(served(agent.connect(&api).await?).await?)) };
     eventually("room for another one", LIMIT, room).await?;
     Ok(())
+}
+
+#[tokio::test]
+async fn full_port_serves_administrators_and_downstream_servers_only() -> anyhow::Result<()> {
+    const MAX: usize = 20;
+    let node = Running::start("", &format!("max_connections = {MAX}"), "").await?;
+    let api = node.api();
+    let (host, host_of_server) = (node.agent().await?, node.agent().await?);
+    let workload = node.workload(&host, "/workload", |_| ()).await?;
+    let admin = node.workload(&host, "/admin", |e| e.admin = true).await?;
+    let server = node
+        .workload(&host_of_server, "/server", |e| e.downstream = true)
+        .await?;
+    let mut open = Vec::new();
+    let watch = Instant::now();
+    while open.len() < MAX {
+        match served(host.connect(&api).await?).await {
+            Ok(channel) => open.push(channel),
+            // The connections above count until the node has noticed their end.
+            Err(_) if watch.elapsed() < LIMIT => pace().await,
+            Err(status) => return Err(status.into()),
+        }
+    }
+
+    let cause = "its limit of 20 connections, set by api.max_connections";
+    for channel in [host.connect(&api).await?, node.caller(&workload).await?] {
+        let refused = served(channel).await.err().context("it was served")?;
+        assert_eq!(refused.code(), Code::ResourceExhausted, "{refused:?}");
+        ensure!(refused.message().contains(cause), "{refused:?}");
+    }
+    served(node.caller(&server).await?).await?;
+    served(host_of_server.connect(&api).await?).await?;
+    let activity = InspectClient::new(node.caller(&admin).await?)
+        .get_activity(GetActivityRequest::default())
+        .await?
+        .into_inner();
+    let report = activity.nodes[0].connections.clone().context("no report")?;
+    assert_eq!((report.open, report.limit), (20, 20));
+    assert_eq!(report.limited_by, "api.max_connections");
+    ensure!(report.refused["api.max_connections"] >= 2, "{report:?}");
+
+    let warning = || async {
+        let metrics = node.metrics()?;
+        let mut lines = metrics.lines();
+        let is_raised =
+            lines.any(|line| line.contains("\"connections_near_limit\"") && line.ends_with(" 1"));
+        Ok(is_raised.then_some(()))
+    };
+    eventually("the warning", LIMIT, warning).await
 }
 
 #[tokio::test]

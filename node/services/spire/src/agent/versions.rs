@@ -13,8 +13,8 @@ use chancery_cluster::state_handle::StateHandle;
 
 /// Longest version, in bytes. SPIRE's message says characters, but it counts bytes.
 pub(super) const VERSION_BYTES_MAX: usize = 255;
-/// Reports in the queue.
-const QUEUE_MAX: usize = 16_384;
+/// Reports in the queue: enough for a large fleet that is upgraded at once.
+const QUEUE_MAX: usize = 131_072;
 /// Reports that are written at the same time.
 const WRITES_MAX: usize = 32;
 
