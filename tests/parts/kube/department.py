@@ -116,7 +116,7 @@ def restore_parent(parent: Release, socket: Path) -> None:
 
     parent.chancery("entry create -entryID deleted -parentID spiffe://example.org/vm-1 -spiffeID spiffe://example.org/deleted -selector unix:uid:1")
     parent.chancery("entry delete -entryID deleted")
-    parent.shell(blocks("backup full"))
+    until("full backup", lambda: parent.shell(blocks("backup full")))
     before, published = at_host(), parent.kubectl("get configmap chancery-bundle -o jsonpath={.data}")
     parent.add_volumes(3)
     parent.kubectl("delete " + " ".join(f"pvc/data-chancery-server-{pod} pod/chancery-server-{pod}" for pod in range(3)))

@@ -117,6 +117,22 @@ def check_agent(name: str) -> None:
     chancery(f"entry delete -entryID {name}")
 
 
+def reinstalled() -> None:
+    """The volumes and the passphrase outlast the release, so the same cluster continues."""
+
+    def kept() -> tuple[str, str, Json]:
+        return cluster_id(), chancery("bundle show"), get("-n chancery secret chancery-passphrase")["data"]
+
+    before, values = kept(), run("helm", "get", "values", "chancery", "-n", "chancery", "-o", "json")
+    add_entry("kept")
+    run("helm", "uninstall", "chancery", "-n", "chancery", "--wait")
+    kubectl("-n chancery wait pod --for delete --timeout 2m -l", "app.kubernetes.io/component in (server,agent)")
+    helm(json.loads(values))
+    assert kept() == before and own_entries() == {"kept"}
+    check_agent("after-reinstallation")
+    chancery("entry delete -entryID kept")
+
+
 def scheduled_backups() -> None:
     add_volumes("backups", 1)
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "volumeName": BACKUPS.name}
@@ -162,7 +178,8 @@ def all_volumes_lost() -> None:
     """The values of the recovery may still be set."""
     old = cluster_id()
     add_entry("complete")
-    runbook("backup full")
+    # On a new volume, the server creates the folder with its first own backup.
+    until("full backup", lambda: runbook("backup full"))
     saved, bundle = own_entries(), get("-n chancery configmap chancery-bundle")["data"]
     lose_volumes("restored", 0, 1, 2)
     until("servers that stand by", lambda: old in failure(lambda: kubectl("-n chancery exec chancery-server-0 -- chancery status -check")))
