@@ -90,6 +90,21 @@ impl Members {
         others.chain([self.consensus.me()]).collect()
     }
 
+    /// Milliseconds since the start of each other member that answers, by node id.
+    pub fn uptimes_ms(&self) -> Vec<(u64, u64)> {
+        let own_contact = |(id, seen): (u64, Seen)| {
+            let mut contacts = seen.status.contacts.iter();
+            Some((
+                id,
+                contacts.find(|contact| contact.node_id == id)?.silent_ms,
+            ))
+        };
+        self.latest_answers()
+            .into_iter()
+            .filter_map(own_contact)
+            .collect()
+    }
+
     pub(super) fn latest_answers(&self) -> Answers {
         let others = self.others().into_iter();
         let seen = others.filter_map(|id| Some((id, self.seen_lately(id)?)));

@@ -130,7 +130,8 @@ impl AdminSocket {
                 let open = metrics::gauge!(CONNECTIONS, "port" => PORT);
                 open.increment(1.0);
                 let age = limits.age(false);
-                let end = http2::serve(stream, service, caller, &limits, age, &closing).await;
+                let end =
+                    http2::serve(stream, service, caller, &limits, age, || false, &closing).await;
                 if end == End::Silent {
                     count_refused(PORT, "timeout");
                 }

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tower::{Service, ServiceExt};
 
+use super::leaving::Leaving;
 use super::limits::Limits;
 use super::other_node;
 use super::preface::Preface;
@@ -26,23 +27,6 @@ use super::scheduler::{CallExecutor, ConnectionTask, WriteBuffer};
 const FRAME_BYTES_MAX: u32 = 16 << 10;
 /// Most response bytes in the send buffer of a stream.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
-
-/// In the extensions of every request: says when its connection is closing. Endless response
-/// streams end then, and the client continues over another connection.
-#[derive(Clone, Debug, Default)]
-pub struct Leaving(CancellationToken);
-
-impl Leaving {
-    /// Closes the connection when its calls have ended.
-    pub(super) fn begin(&self) {
-        self.0.cancel();
-    }
-
-    /// Resolves when the connection is closing.
-    pub async fn told(&self) {
-        self.0.cancelled().await;
-    }
-}
 
 /// What handles the requests of a connection: gRPC services, with or without layers.
 pub trait GrpcService:
@@ -72,12 +56,14 @@ pub(super) enum End {
 
 /// Serves `io` until the client closes it, it reaches `age_max`, or `closing` is cancelled. In
 /// the last two cases calls in progress may finish. Each request carries `extension`.
+/// A call can [keep the connection open](Leaving::keep_open) only while the client `is_valid`.
 pub(super) async fn serve<I, S, E>(
     io: I,
     service: S,
     extension: E,
     limits: &Limits,
     age_max: Option<Duration>,
+    is_valid: impl Fn() -> bool,
     closing: &CancellationToken,
 ) -> End
 where
@@ -90,7 +76,7 @@ where
     let executor = CallExecutor::new(limits.calls_in_connection_task_max);
     let drains = executor.clone();
     let handler = service_fn(move |request: Request<Incoming>| {
-        let leaving = request_leaving.0.clone();
+        let leaving = request_leaving.token.clone();
         let mut request = request
             .map(|body| Body::new(DrainedBody::with_executor(body, leaving, drains.clone())));
         request.extensions_mut().insert(extension.clone());
@@ -111,19 +97,13 @@ where
             std::future::pending().await
         }
     };
-    let aged = async {
-        match age_max {
-            Some(age) => tokio::time::sleep(age).await,
-            None => std::future::pending().await,
-        }
-    };
     let drain = tokio::select! {
         ended = &mut connection => {
             log_end(ended);
             return End::Served;
         }
         () = silent => return End::Silent,
-        () = aged => limits.drain,
+        () = leaving.aged(age_max, is_valid) => limits.drain,
         () = leaving.told() => limits.drain,
         () = closing.cancelled() => limits.drain.min(Limits::SHUTDOWN_DRAIN),
     };

@@ -189,7 +189,7 @@ impl TlsState {
     }
 
     /// Waits until the server has an SVID, or until it has none.
-    pub(super) async fn until_identity(&self, present: bool) {
+    pub async fn until_identity(&self, present: bool) {
         let mut watcher = self.identity.subscribe();
         // The sender lives in `self`, so the channel cannot close.
         let _ = watcher
@@ -222,13 +222,17 @@ impl TlsState {
             .map(|count| *count)
         {
             seen = count;
-            if chain
-                .split_first()
-                .is_none_or(|(leaf, cas)| self.verify(leaf, cas, at).is_err())
-            {
+            if !self.is_trusted(chain, at) {
                 return;
             }
         }
+    }
+
+    /// Whether the current roots verify a client's chain at the Unix second `at`.
+    pub(super) fn is_trusted(&self, chain: &[CertificateDer<'_>], at: i64) -> bool {
+        chain
+            .split_first()
+            .is_some_and(|(leaf, cas)| self.verify(leaf, cas, at).is_ok())
     }
 
     /// A TLS configuration that reads this state in each handshake.

@@ -2,7 +2,8 @@
 //!
 //! Every other node then ends each stream of an agent or a downstream cluster once, at a random
 //! time. The client opens the next stream at a node of its choice, and receives nothing that it
-//! already has. `api.max_connection_age` has the same effect, but takes minutes.
+//! already has. A stream that is opened meanwhile ends once more, with its connection after
+//! `api.max_connection_age`, because a load balancer may notice the returned node later.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,6 +20,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const MISSED_CHECKS_MIN: u64 = 2;
 /// Members that answer for the first time during this many checks were there before this node.
 const STARTING_CHECKS: u64 = 20;
+/// A member has restarted if its uptime falls by more than this.
+const REORDERED_MS_MAX: u64 = 2_000;
 /// Time for the member to catch up and open its port before the first stream ends.
 const DELAY: Duration = Duration::from_secs(5);
 /// Streams end over this time, plus [`WINDOW_PER_STREAM`] for each stream of this node.
@@ -28,14 +31,22 @@ const WINDOW_PER_STREAM: Duration = Duration::from_millis(10);
 /// Notices members that return. Cheap to clone.
 #[derive(Clone)]
 pub struct Rebalance {
-    /// Changes with each return, to the time over which streams end.
-    windows: watch::Sender<Duration>,
+    /// Changes with each return.
+    windows: watch::Sender<Window>,
+}
+
+/// The time over which streams end.
+#[derive(Clone, Copy, Default)]
+struct Window {
+    length: Duration,
+    /// When all clients have opened their next streams.
+    settled_at: Option<Instant>,
 }
 
 impl Rebalance {
     /// Watches the members on the current runtime.
     pub fn start(state: &StateHandle, members: Members) -> Self {
-        let windows = watch::Sender::new(WINDOW);
+        let windows = watch::Sender::new(Window::default());
         let rebalance = Self {
             windows: windows.clone(),
         };
@@ -44,13 +55,22 @@ impl Rebalance {
             let mut returns = Returns::default();
             loop {
                 checks.tick().await;
-                if returns.check(members.answering()) {
+                let has_restarted = returns.check_uptimes(members.uptimes_ms());
+                if returns.check(members.answering()) || has_restarted {
                     let streams = u32::try_from(windows.receiver_count()).unwrap_or(u32::MAX);
-                    windows.send_replace(WINDOW + WINDOW_PER_STREAM * streams);
+                    let length = WINDOW + WINDOW_PER_STREAM * streams;
+                    let settled_at = Some(Instant::now() + 2 * DELAY + length);
+                    windows.send_replace(Window { length, settled_at });
                 }
             }
         });
         rebalance
+    }
+
+    /// Whether streams are not being spread, so that a new one may keep its connection open.
+    pub fn is_settled(&self) -> bool {
+        let settled_at = self.windows.borrow().settled_at;
+        settled_at.is_none_or(|at| at <= Instant::now())
     }
 
     /// The timer of a new stream.
@@ -64,7 +84,7 @@ impl Rebalance {
 
 /// Says when one stream ends.
 pub struct RebalanceTimer {
-    windows: watch::Receiver<Duration>,
+    windows: watch::Receiver<Window>,
     end_at: Option<Instant>,
 }
 
@@ -72,7 +92,11 @@ impl RebalanceTimer {
     /// Resolves when the stream must end. It keeps its time if it is cancelled.
     pub async fn expired(&mut self) {
         if self.end_at.is_none() && self.windows.changed().await.is_ok() {
-            let wait = self.windows.borrow().mul_f64(environment::fraction());
+            let wait = self
+                .windows
+                .borrow()
+                .length
+                .mul_f64(environment::fraction());
             self.end_at = Some(Instant::now() + DELAY + wait);
         }
         match self.end_at {
@@ -88,6 +112,8 @@ struct Returns {
     checks: u64,
     /// The number of the check, by node id.
     answered_at: BTreeMap<u64, u64>,
+    /// Milliseconds since its start, by node id.
+    uptimes: BTreeMap<u64, u64>,
 }
 
 impl Returns {
@@ -103,11 +129,46 @@ impl Returns {
         }
         has_returned
     }
+
+    /// Whether one of these members has restarted. It may have been too quick to miss a check.
+    fn check_uptimes(&mut self, uptimes: Vec<(u64, u64)>) -> bool {
+        let mut has_restarted = false;
+        for (id, ms) in uptimes {
+            // Two answers can overtake each other.
+            let is_much_longer = |before: u64| before > ms.saturating_add(REORDERED_MS_MAX);
+            has_restarted |= self.uptimes.insert(id, ms).is_some_and(is_much_longer);
+        }
+        has_restarted
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn check_uptimes_reports_a_restart_once() {
+        let mut returns = Returns::default();
+        let found =
+            [60_000, 61_000, 60_500, 300, 1_300].map(|ms| returns.check_uptimes(vec![(2, ms)]));
+        assert_eq!(found, [false, false, false, true, false]);
+    }
+
+    #[test]
+    fn is_settled_except_while_streams_end() {
+        let now = Instant::now();
+        for (settled_at, expected) in [
+            (None, true),
+            (Some(now + 100 * WINDOW), false),
+            (Some(now), true),
+        ] {
+            let windows = watch::Sender::new(Window {
+                length: WINDOW,
+                settled_at,
+            });
+            assert_eq!(Rebalance { windows }.is_settled(), expected);
+        }
+    }
 
     #[test]
     fn check_reports_members_that_return_or_join_but_not_slow_ones() {

@@ -1,6 +1,7 @@
 //! Creates the services, each with the components that it uses.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use chancery_admission::pacing::Pacing;
 use chancery_admission::ratelimit::RateLimits;
@@ -40,7 +41,7 @@ use crate::local_authority::LocalAuthorityService;
 use crate::logger::LoggerService;
 use crate::svid::SvidService;
 use crate::trust_domain::TrustDomainService;
-use crate::watch::{WatchService, Watches};
+use crate::watch::{Heartbeats, WatchService, Watches};
 
 /// The components that SPIRE's services use.
 pub struct SpireServices {
@@ -78,6 +79,8 @@ pub struct SpireServices {
     pub own_bundle: OwnBundleCache,
     /// Spreads streams over the nodes.
     pub rebalance: Rebalance,
+    /// Whether clients should prefer other nodes.
+    pub impaired: Arc<AtomicBool>,
     /// Log levels of this process.
     pub log: LogLevels,
     /// Started with the process.
@@ -154,6 +157,7 @@ impl SpireServices {
                 watches: self.watches.clone(),
                 own_bundle: self.own_bundle.clone(),
                 rebalance: self.rebalance.clone(),
+                heartbeats: Heartbeats::new(self.impaired),
                 return_within: self.return_within,
             }))
             .with(DebugServer::new(DebugService {

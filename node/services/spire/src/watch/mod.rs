@@ -11,9 +11,13 @@
 //! A stream ends with its connection, which nodes close from time to time, and after another node
 //! has returned; the agent opens the next one at any node. A stream never ends with a denial: the
 //! gate returns that when the agent opens the next stream.
+//!
+//! A stream with [`heartbeats`] keeps its connection open. Whenever the connection reaches its maximum
+//! age, the stream does what a new one would do: it authorizes the agent, and confirms its state.
 
 mod admin_ids;
 mod agent_state;
+mod heartbeats;
 mod wait_agents;
 mod watchers;
 
@@ -35,12 +39,15 @@ use chancery_issuance::authority::Issuer;
 use chancery_issuance::ledger::Ledger;
 use chancery_issuance::ledger::ReportStream;
 use chancery_raft_store::model::AuthorityKind;
-use chancery_transport::Leaving;
+use chancery_transport::{Caller, KeptOpen, Leaving};
+use futures::future::OptionFuture;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 pub use self::admin_ids::AdminPaths;
 use self::agent_state::{AgentState, BundleForm};
+use self::heartbeats::Beats;
+pub(crate) use self::heartbeats::Heartbeats;
 pub use self::wait_agents::{AgentsKnown, agents_with_ids};
 pub(super) use self::wait_agents::{requested_wait, wait_for_agents};
 pub use self::watchers::Watches;
@@ -62,11 +69,31 @@ pub(crate) struct WatchService {
     pub(crate) watches: Watches,
     pub(crate) own_bundle: OwnBundleCache,
     pub(crate) rebalance: Rebalance,
+    pub(crate) heartbeats: Heartbeats,
     /// `agents.return_within` in seconds.
     pub(crate) return_within: u32,
 }
 
 impl WatchService {
+    /// What the metadata of a stream says about this cluster.
+    fn known_cluster(&self, agent_path: &str) -> KnownCluster {
+        let external_address = self.state.external_address();
+        let directory = self.state.local();
+        let own_window = directory
+            .agent(agent_path)
+            .and_then(|agent| agent.return_within);
+        KnownCluster {
+            first_id: directory
+                .cluster()
+                .ids()
+                .next()
+                .cloned()
+                .unwrap_or_default(),
+            external_address,
+            return_within: Some(own_window.unwrap_or(0).max(self.return_within)),
+        }
+    }
+
     /// Time over which agents replace the X.509-SVIDs of a tainted authority. Assumes that this
     /// node has to sign all of them, because the other nodes may be down.
     fn renewal_window(&self) -> Duration {
@@ -95,6 +122,7 @@ impl Watch for WatchService {
             CallAuthorization::of(&self.state, self.issuer.trust_domain(), &request)?;
         let leaving = request.extensions().get::<Leaving>().cloned();
         let leaving = leaving.unwrap_or_default();
+        let caller = request.extensions().get::<Caller>().cloned();
         let mut requests = request.into_inner();
         let first = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, requests.message()).await;
         let first = first.map_err(|_| {
@@ -131,16 +159,18 @@ impl Watch for WatchService {
             )
         })?;
         let reporting = self.ledger.reporting(&agent_path);
-        let own_window = state
-            .local()
-            .agent(&agent_path)
-            .and_then(|agent| agent.return_within);
+        let cluster = self.known_cluster(&agent_path);
+        let is_kept = first.accepts_heartbeats && self.rebalance.is_settled();
         let subscription = Subscription {
             stream,
             reporting,
             service: self.clone(),
             agent_path,
             authorization,
+            caller,
+            cluster: cluster.clone(),
+            beats: first.accepts_heartbeats.then(|| self.heartbeats.join()),
+            kept: is_kept.then(|| leaving.keep_open()),
             leaving,
             rebalance: self.rebalance.timer(),
             bundle_form: BundleForm::of(&first),
@@ -156,12 +186,6 @@ impl Watch for WatchService {
             Ok(update.map(|update| (update, subscription)))
         });
         let mut response = Response::<Self::SubscribeStream>::new(Box::pin(updates));
-        let first_id = state.local().cluster().ids().next().cloned();
-        let cluster = KnownCluster {
-            first_id: first_id.unwrap_or_default(),
-            external_address: state.external_address(),
-            return_within: Some(own_window.unwrap_or(0).max(self.return_within)),
-        };
         cluster.write(response.metadata_mut());
         Ok(response)
     }
@@ -174,6 +198,11 @@ struct Subscription {
     service: WatchService,
     agent_path: String,
     authorization: CallAuthorization,
+    caller: Option<Caller>,
+    /// What the agent has learned from the stream's metadata.
+    cluster: KnownCluster,
+    beats: Option<Beats>,
+    kept: Option<KeptOpen>,
     leaving: Leaving,
     rebalance: RebalanceTimer,
     bundle_form: BundleForm,
@@ -198,7 +227,8 @@ impl Subscription {
     async fn next(&mut self) -> Result<Option<api::Update>, Status> {
         loop {
             if let Some(mut part) = self.parts.pop_front() {
-                part.server_time = (!part.more).then(|| server_time(&self.service.state));
+                let is_last = !part.more && part.heartbeat.is_none();
+                part.server_time = is_last.then(|| server_time(&self.service.state));
                 return Ok(Some(part));
             }
             if self.agent_state.is_none() {
@@ -212,6 +242,20 @@ impl Subscription {
                 () = self.leaving.told() => return Ok(None),
                 () = self.rebalance.expired() => return Ok(None),
                 () = self.stream.watcher.changed.notified() => self.refresh().await?,
+                Some(heartbeat) = OptionFuture::from(self.beats.as_mut().map(Beats::next)) => {
+                    if self.kept.as_ref().is_some_and(KeptOpen::is_due) {
+                        if self.needs_new_call() {
+                            return Ok(None);
+                        }
+                        self.confirm().await?;
+                    }
+                    let heartbeat = Some(heartbeat);
+                    let message = api::Update { heartbeat, ..api::Update::default() };
+                    if self.parts.is_empty() {
+                        return Ok(Some(message));
+                    }
+                    self.parts.push_back(message);
+                }
                 request = self.requests.message() => match request {
                     Ok(Some(request)) => {
                         self.watcher().record_acknowledged(request.feed_index);
@@ -227,6 +271,42 @@ impl Subscription {
                 },
             }
         }
+    }
+
+    /// Whether the stream's metadata is outdated, or the activation of the agent's SVID was lost. Only
+    /// a new call repeats these.
+    fn needs_new_call(&self) -> bool {
+        if self.service.known_cluster(&self.agent_path) != self.cluster {
+            return true;
+        }
+        let Some(Caller::Certificate(caller)) = &self.caller else {
+            return true;
+        };
+        let directory = self.service.state.local();
+        directory.agent(&self.agent_path).is_none_or(|agent| {
+            agent
+                .pending
+                .iter()
+                .any(|svid| svid.serial == caller.serial())
+        })
+    }
+
+    /// As [`Self::refresh`], but an agent that is up to date also receives the log index and the time.
+    /// The connection then stays open.
+    async fn confirm(&mut self) -> Result<(), Status> {
+        self.refresh().await?;
+        if let Some(kept) = &self.kept {
+            kept.confirm();
+        }
+        if let Some(now) = self.agent_state.as_ref().filter(|_| self.parts.is_empty()) {
+            self.stream.watcher.record_evaluated(now.feed_index, true);
+            self.parts.push_back(api::Update {
+                feed_index: now.feed_index,
+                holds: now.digest(),
+                ..api::Update::default()
+            });
+        }
+        Ok(())
     }
 
     /// Reads what the agent should have now, and queues the difference in `parts`.
