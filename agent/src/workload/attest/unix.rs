@@ -32,6 +32,10 @@ impl Unix {
         caller: &Arc<Caller>,
         threads: &BlockingThreads,
     ) -> Result<Vec<Selector>, AttestError> {
+        // Reading the IDs never waits for a disk, and is cheaper than waking another thread.
+        if !self.discover_workload_path {
+            return self.read(caller, || Ok(()));
+        }
         let permits = threads.acquire(caller.uid()).await;
         let (unix, caller) = (self.clone(), Arc::clone(caller));
         // Dropped with the call, so that the task stops when the caller gives up.
