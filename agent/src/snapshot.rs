@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use chancery_base::lock;
 use chancery_client::credentials::Svid;
 use chancery_identity::bundle::Bundle;
 use tokio::sync::{Notify, watch};
@@ -141,6 +142,8 @@ pub(crate) struct Demand {
 struct Inner {
     /// Number of guards per entry.
     wanted: Mutex<HashMap<String, usize>>,
+    /// The entries that became wanted since [`Demand::take_new`].
+    new: Mutex<BTreeSet<String>>,
     /// Notified when a new entry is wanted.
     more: Notify,
 }
@@ -153,7 +156,10 @@ impl Demand {
         for id in &ids {
             let count = wanted.entry(id.clone()).or_default();
             *count += 1;
-            is_new |= *count == 1;
+            if *count == 1 {
+                is_new = true;
+                lock(&self.inner.new).insert(id.clone());
+            }
         }
         drop(wanted);
         if is_new {
@@ -175,9 +181,16 @@ impl Demand {
         self.wanted().keys().cloned().collect()
     }
 
-    /// Waits until a new entry is wanted. Returns at once if that happened since the last call.
-    pub(crate) async fn more(&self) {
+    /// Waits until a new entry is wanted, and returns [`Self::take_new`]. Returns at once if that
+    /// happened since the last call.
+    pub(crate) async fn more(&self) -> BTreeSet<String> {
         self.inner.more.notified().await;
+        self.take_new()
+    }
+
+    /// The entries that became wanted since the last call, even if they are not wanted any more.
+    pub(crate) fn take_new(&self) -> BTreeSet<String> {
+        std::mem::take(&mut *lock(&self.inner.new))
     }
 
     fn wanted(&self) -> MutexGuard<'_, HashMap<String, usize>> {
@@ -226,8 +239,9 @@ mod tests {
     async fn is_wanted_until_the_last_guard_is_dropped() {
         let demand = Demand::default();
         let first = demand.hold(ids(&["a", "b"]));
-        demand.more().await;
+        assert_eq!(demand.more().await, ids(&["a", "b"]));
         let second = demand.hold(ids(&["b"]));
+        assert!(demand.take_new().is_empty());
         drop(first);
         assert!(!demand.is_wanted("a"));
         assert!(demand.is_wanted("b"));

@@ -3,37 +3,30 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{SubscribeRequest, Update};
 use chancery_api::spire::api::types::permission_denied_details::Reason;
-use chancery_base::backoff::Backoff;
 use chancery_base::release::Release;
 use chancery_base::{environment, lock};
 use chancery_client::bundle_change::ReceivedBundles;
 use chancery_client::locks::is_host_locked;
 use chancery_client::servers::cluster::is_server_too_old;
-use chancery_client::servers::{Address, is_from_server};
+use chancery_client::servers::is_from_server;
+use chancery_client::watch::{Reconnection, WatchStream};
 use chancery_conditions::catalogue::agent::ENTRY_INVALID;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use super::agent::{Agent, ClusterError, SYNC_FAILED, call_failed, code_of, record_call};
 use super::issuers::Progress;
 use super::registry::{Registry, RegistryBuilder};
-use super::{AgentError, MESSAGE_BYTES_MAX, events, poll};
+use super::{AgentError, events, poll};
 use crate::conditions;
 use crate::refusals::denial_reason;
 use crate::telemetry::ServerCall;
 
-/// Range of the pause after a failure. Short, so that changes arrive soon after an outage.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How long a server without streams is polled before the agent tries a stream again.
 const POLL_PERIOD: Duration = Duration::from_secs(600);
-/// A stream that lasted this long resets the pauses.
-const STABLE_STREAM: Duration = Duration::from_secs(5);
 /// How long a new stream waits for a renewal of the agent's SVID that is under way.
 const OPEN_WAIT: Duration = Duration::from_secs(1);
 /// The same after a node has ended the stream of an agent that renews by attesting again.
@@ -53,14 +46,6 @@ pub(super) struct RegistryFollower {
     has_warned_of_release: bool,
     /// The registry of the agent's previous process, until it is used or the cluster refuses the agent.
     saved: Arc<Mutex<Option<Registry>>>,
-}
-
-/// An open stream and its first message.
-struct Stream {
-    requests: mpsc::Sender<SubscribeRequest>,
-    updates: Streaming<Update>,
-    first: Update,
-    is_too_old: bool,
 }
 
 impl RegistryFollower {
@@ -105,7 +90,7 @@ impl RegistryFollower {
         if lock(&self.saved).is_none() {
             let _ = report.await;
         }
-        let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
+        let mut reconnection = Reconnection::default();
         loop {
             let began = Instant::now();
             let mut ended = self.watch().await;
@@ -135,20 +120,13 @@ impl RegistryFollower {
                     ended = self.poll().await;
                 }
             }
-            match ended {
-                Ok(()) if began.elapsed() > STABLE_STREAM => backoff.reset(),
-                // Avoids a busy loop if streams end at once.
-                Ok(()) => tokio::time::sleep(backoff.next(environment::fraction())).await,
-                Err(error) => {
-                    if began.elapsed() > STABLE_STREAM {
-                        backoff.reset();
-                    }
-                    if let Err(fatal) = self.agent.handle(error).await {
-                        return fatal;
-                    }
-                    tokio::time::sleep(backoff.next(environment::fraction())).await;
-                }
+            let pause = reconnection.pause(began.elapsed(), ended.is_err());
+            if let Err(error) = ended
+                && let Err(fatal) = self.agent.handle(error).await
+            {
+                return fatal;
             }
+            tokio::time::sleep(pause).await;
         }
     }
 
@@ -160,8 +138,7 @@ impl RegistryFollower {
         }
     }
 
-    /// Follows one stream until it ends. Nodes end streams after a while, so that agents spread
-    /// over the nodes again.
+    /// Follows one stream until it ends.
     async fn watch(&mut self) -> Result<(), ClusterError> {
         // A new attestation ends the stream, and nodes would refuse another one of the old SVID.
         self.agent.until_replaced(OPEN_WAIT).await;
@@ -169,26 +146,28 @@ impl RegistryFollower {
             self.cluster_generation = self.agent.cluster_generation();
             self.resume = SubscribeRequest::default();
         }
-        let mut identities = self.agent.servers().identities();
-        identities.mark_unchanged();
+        let servers = Arc::clone(self.agent.servers());
+        let first = SubscribeRequest {
+            accepts_bundle_changes: true,
+            accepts_locks: true,
+            ..self.resume.clone()
+        };
         let began = Instant::now();
-        let opened = self.open().await;
+        let opened = WatchStream::open(&servers, first).await;
         let opened = opened.map_err(call_failed(SYNC_FAILED));
         // Not a failure: the server is polled instead.
         if code_of(&opened) != Code::Unimplemented {
             record_call(ServerCall::Sync, &opened, began.elapsed());
         }
-        let (stream, address) = opened?;
+        let mut stream = opened?;
+        let address = stream.address();
+        servers.learn_cluster(stream.metadata(), &self.agent.store);
         self.agent.note_known_server();
         self.agent.set_locked(false);
         tracing::debug!(%address, "watching the registry");
-        let Stream {
-            requests,
-            mut updates,
-            first,
-            is_too_old,
-        } = stream;
-        if is_too_old && !std::mem::replace(&mut self.has_warned_of_release, true) {
+        if is_server_too_old(stream.metadata())
+            && !std::mem::replace(&mut self.has_warned_of_release, true)
+        {
             tracing::warn!(
                 %address,
                 agent_release = %Release::CURRENT,
@@ -199,7 +178,6 @@ impl RegistryFollower {
             Some(registry) => RegistryBuilder::of(registry),
             None => RegistryBuilder::default(),
         };
-        self.apply(&mut builder, first)?;
         // The new node does not know the agent's progress yet.
         self.progress.mark_changed();
         let mut reported = SubscribeRequest::default();
@@ -209,17 +187,17 @@ impl RegistryFollower {
         );
         loop {
             tokio::select! {
-                update = updates.message() => match update {
+                // The first update comes before the first report.
+                biased;
+                update = stream.next() => match update {
                     Ok(Some(update)) => self.apply(&mut builder, update)?,
                     Ok(None) => return Ok(()),
                     Err(status) => {
-                        if !is_from_server(&status) {
-                            self.agent.servers().avoid(&address);
-                        } else if self.agent.is_reattestable() {
+                        if is_from_server(&status) && self.agent.is_reattestable() {
                             // The agent's own attestation ends the stream, which is no failure.
                             self.agent.until_replaced(ATTESTATION_WAIT).await;
                         }
-                        if identities.has_changed().unwrap_or(false) {
+                        if stream.has_old_identity() {
                             return Ok(());
                         }
                         return Err(ClusterError::Call(SYNC_FAILED, status));
@@ -230,53 +208,18 @@ impl RegistryFollower {
                     (reported.feed_index, reported.conditions) = (feed_index, conditions::names());
                     let report = SubscribeRequest { held: issuers, ..reported.clone() };
                     // The node has closed the stream.
-                    if changed.is_err() || requests.send(report).await.is_err() {
+                    if changed.is_err() || !stream.report(report).await {
                         return Ok(());
                     }
                 }
                 _ = checks.tick() => {
                     let before = std::mem::replace(&mut reported.conditions, conditions::names());
-                    if before != reported.conditions && requests.send(reported.clone()).await.is_err() {
+                    if before != reported.conditions && !stream.report(reported.clone()).await {
                         return Ok(());
                     }
                 }
-                // Streams of the old identity are refused soon.
-                _ = identities.changed() => return Ok(()),
             }
         }
-    }
-
-    async fn open(&self) -> Result<(Stream, Address), Status> {
-        let begin = SubscribeRequest {
-            accepts_bundle_changes: true,
-            accepts_locks: true,
-            ..self.resume.clone()
-        };
-        let agent = &self.agent;
-        let opened = agent.servers().open(|channel| {
-            let begin = begin.clone();
-            async move {
-                let (requests, outgoing) = mpsc::channel(1);
-                let ended = || Status::unavailable("the stream ended at once");
-                requests.send(begin).await.map_err(|_| ended())?;
-                let mut client =
-                    WatchClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-                let updates = client.subscribe(ReceiverStream::new(outgoing)).await?;
-                agent
-                    .servers()
-                    .learn_cluster(updates.metadata(), &agent.store);
-                let is_too_old = is_server_too_old(updates.metadata());
-                let mut updates = updates.into_inner();
-                let first = updates.message().await?.ok_or_else(ended)?;
-                Ok(Stream {
-                    requests,
-                    updates,
-                    first,
-                    is_too_old,
-                })
-            }
-        });
-        opened.await
     }
 
     fn apply(

@@ -2,11 +2,13 @@
 //!
 //! SVIDs that workloads wait for come first. Then come renewals of SVIDs in use, in the order of
 //! their expiry. If there is room in the cache, SVIDs are signed before a workload asks for them.
+//! A call that renews an SVID because of its age also renews the others that [join](Term::joins) it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chancery_client::credentials::Svid;
+use chancery_client::renewal::Term;
 
 use super::arrival::Arrival;
 use super::registry::Registry;
@@ -58,6 +60,22 @@ impl CachedSvid {
         }
         registry.due_at(self.authority.as_deref(), self.renew_at, self.spread)
     }
+
+    /// The same, but 0 if it must be replaced at once because of `entry` or the clock.
+    fn due_for(&self, entry: &Entry, registry: &Registry, now: i64) -> i64 {
+        // An expired SVID is due, even if the clock was wrong when it arrived.
+        let is_usable = !is_before_arrival(now, self.svid.issued_at)
+            && self.is_current_for(entry)
+            && self.serves(entry, now);
+        if is_usable { self.due_at(registry) } else { 0 }
+    }
+
+    fn term(&self) -> Term {
+        Term {
+            issued_at: self.svid.issued_at,
+            renew_at: self.renew_at,
+        }
+    }
 }
 
 /// What to do now.
@@ -82,19 +100,15 @@ pub(super) fn plan(
     let mut plan = Plan::default();
     let mut urgent = Vec::new();
     let mut prefetch = Vec::new();
+    // Those that no workload waits for, and that may join a renewal.
+    let mut held = Vec::new();
     let mut room = cache_max.saturating_sub(cached.len());
     for (id, entry) in &registry.entries {
         let svid = cached.get(id);
-        let due_at = match svid {
-            Some(svid) if is_before_arrival(now, svid.svid.issued_at) => 0,
-            // An expired SVID is due, even if the clock was wrong when it arrived.
-            Some(svid) if svid.is_current_for(entry) && svid.serves(entry, now) => {
-                svid.due_at(registry)
-            }
-            _ => 0,
-        };
+        let due_at = svid.map_or(0, |svid| svid.due_for(entry, registry, now));
         if due_at > now {
             plan.next_at = Some(plan.next_at.map_or(due_at, |next| next.min(due_at)));
+            held.extend(svid.filter(|_| !is_paused(entry)).map(|svid| (svid, entry)));
             continue;
         }
         if is_paused(entry) {
@@ -105,7 +119,8 @@ pub(super) fn plan(
         let expires_at = expires_at.map_or(0, |svid| svid.svid.expires_at);
         if is_wanted(id) {
             urgent.push((expires_at, entry));
-        } else if svid.is_some() {
+        } else if let Some(svid) = svid {
+            held.push((svid, entry));
             prefetch.push((expires_at, entry));
         } else if room > 0 && entry.is_prefetched {
             room -= 1;
@@ -117,9 +132,63 @@ pub(super) fn plan(
         false => (urgent, batch_max),
     };
     chosen.sort_by_key(|(expires_at, _)| *expires_at);
+    let is_awaited = chosen
+        .first()
+        .is_some_and(|(expires_at, _)| *expires_at == 0);
     let chosen = chosen.into_iter().take(limit);
     plan.sign = chosen.map(|(_, entry)| Arc::clone(entry)).collect();
+    if !is_awaited {
+        let room = batch_max
+            .min(PREFETCH_BATCH_MAX)
+            .saturating_sub(plan.sign.len());
+        let joining = joining(now, &plan.sign, cached, &held, room);
+        plan.sign.extend(joining);
+    }
     plan
+}
+
+/// Up to `room` further entries of `held` whose SVIDs are renewed together with those of `sign`.
+fn joining(
+    now: i64,
+    sign: &[Arc<Entry>],
+    cached: &BTreeMap<String, CachedSvid>,
+    held: &[(&CachedSvid, &Arc<Entry>)],
+    room: usize,
+) -> Vec<Arc<Entry>> {
+    let terms = sign
+        .iter()
+        .filter_map(|entry| Some(cached.get(&entry.id)?.term()));
+    let mut due: Vec<_> = terms.filter(|term| term.is_due(now)).collect();
+    due.dedup();
+    held.iter()
+        .filter(|(svid, _)| {
+            due.iter()
+                .any(|due| svid.term().is_due(now) || svid.term().joins(*due, now))
+        })
+        .filter(|(_, entry)| sign.iter().all(|signed| signed.id != entry.id))
+        .take(room)
+        .map(|(_, entry)| Arc::clone(entry))
+        .collect()
+}
+
+/// Records that workloads have wanted these entries. Returns whether each has an SVID that is not due.
+pub(super) fn note_wanted(
+    now: i64,
+    registry: &Registry,
+    cached: &mut BTreeMap<String, CachedSvid>,
+    ids: &BTreeSet<String>,
+) -> bool {
+    let mut are_served = true;
+    for id in ids {
+        match cached.get_mut(id).zip(registry.entries.get(id)) {
+            Some((svid, entry)) => {
+                svid.wanted_at = now;
+                are_served &= svid.due_for(entry, registry, now) > now;
+            }
+            None => are_served = false,
+        }
+    }
+    are_served
 }
 
 /// Removes SVIDs whose root has left the bundle.

@@ -20,7 +20,7 @@ use tonic::Status;
 use super::AgentError;
 use super::agent::{Agent, ClusterError, call_failed, record_call};
 use super::issuers::{IssuerTracker, Progress};
-use super::plan::{CachedSvid, Plan, plan, remove_untrusted, trim};
+use super::plan::{CachedSvid, Plan, note_wanted, plan, remove_untrusted, trim};
 use super::registry::Registry;
 use super::restart::Owner;
 use super::signing::{Batch, Sender};
@@ -62,6 +62,8 @@ pub(super) struct SvidRenewer {
     issuers: IssuerTracker,
     /// Changes with each new SVID of the agent itself.
     identities: watch::Receiver<u64>,
+    /// The same for all SVIDs of this host, so that those which arrive together are due together.
+    spread: f64,
     cache_max: usize,
     cached: BTreeMap<String, CachedSvid>,
     /// Entries that a server refused to sign, by id.
@@ -117,6 +119,7 @@ impl SvidRenewer {
             published,
             progress,
             issuers: IssuerTracker::default(),
+            spread: environment::fraction(),
             cache_max,
             cached: BTreeMap::new(),
             refusals: HashMap::new(),
@@ -157,7 +160,7 @@ impl SvidRenewer {
                     self.report_served(registry.feed_index);
                 }
                 self.report_issuers(&registry, self.awaits_workloads(&registry, &serving));
-                self.wait(plan.next_at).await;
+                self.wait(&registry, plan.next_at).await;
                 continue;
             }
             // Deleted entries disappear at once, and valid SVIDs are served while others are
@@ -199,6 +202,7 @@ impl SvidRenewer {
     fn plan(&mut self, registry: &Registry) -> Plan {
         let now = environment::now();
         let demand = &self.demand;
+        note_wanted(now, registry, &mut self.cached, &demand.take_new());
         let is_wanted = |id: &str| demand.is_wanted(id);
         let own = self.agent.arrival();
         for (id, cached) in &mut self.cached {
@@ -311,7 +315,7 @@ impl SvidRenewer {
     }
 
     /// Waits until the registry, the demand or the time may change the plan.
-    async fn wait(&mut self, next_at: Option<i64>) {
+    async fn wait(&mut self, registry: &Registry, next_at: Option<i64>) {
         let remaining = next_at.map(|at| u64::try_from(at - environment::now()).unwrap_or(0));
         let sleep = remaining
             .map_or(CHECK_INTERVAL, Duration::from_secs)
@@ -324,11 +328,18 @@ impl SvidRenewer {
         let retries = refusals.map(|refusal| refusal.until);
         let until = retries.chain([Instant::now() + sleep]).min();
         let until = until.unwrap_or_else(Instant::now);
-        tokio::select! {
-            _ = self.registries.changed() => {}
-            _ = self.identities.changed() => {}
-            () = self.demand.more() => {}
-            () = sleep_until(until) => {}
+        let mut timer = std::pin::pin!(sleep_until(until));
+        loop {
+            let wanted = tokio::select! {
+                _ = self.registries.changed() => return,
+                _ = self.identities.changed() => return,
+                () = &mut timer => return,
+                wanted = self.demand.more() => wanted,
+            };
+            // A plan reads all entries of the host, so a fetch of cached SVIDs must not cause one.
+            if !note_wanted(environment::now(), registry, &mut self.cached, &wanted) {
+                return;
+            }
         }
     }
 
@@ -349,7 +360,8 @@ impl SvidRenewer {
     async fn sign(&mut self, entries: &[Arc<Entry>], batch: &Batch) -> Result<(), ClusterError> {
         let (requester, sender) = (Arc::clone(&self.requester), Arc::clone(&self.sender));
         let ask = |channel, seen| sender.send(channel, batch, seen);
-        let call = requester.request(entries, ask, |rules, signed| signed.accept(rules));
+        let spread = self.spread;
+        let call = requester.request(entries, ask, |rules, signed| signed.accept(rules, spread));
         tokio::pin!(call);
         let slow = tokio::time::sleep(SLOW_REQUEST);
         tokio::pin!(slow);

@@ -96,8 +96,8 @@ pub(super) struct Signed<'a> {
 }
 
 impl Signed<'_> {
-    /// The SVID for the cache, if it passes the rules.
-    pub(super) fn accept(&self, rules: &Rules<'_>) -> Result<CachedSvid, Flaw> {
+    /// The SVID for the cache, if it passes the rules. `spread` is the host's, for [`Svid::renew_at`].
+    pub(super) fn accept(&self, rules: &Rules<'_>, spread: f64) -> Result<CachedSvid, Flaw> {
         let chain = &self.svid.cert_chain;
         let origin = rules.x509(chain, &self.key.subject_public_key_info(), self.version)?;
         let svid = Svid {
@@ -109,7 +109,7 @@ impl Signed<'_> {
         };
         Ok(CachedSvid {
             arrival: Arrival::of(&svid),
-            renew_at: svid.renew_at(environment::fraction()),
+            renew_at: svid.renew_at(spread),
             authority: Some(origin.root.authority_id()),
             is_saved: false,
             spread: environment::fraction(),

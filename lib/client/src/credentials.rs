@@ -3,6 +3,8 @@
 use chancery_identity::x509_svid::issuer_id;
 use zeroize::Zeroizing;
 
+use crate::renewal::Term;
+
 /// Type of the key of a workload's X.509-SVID, with SPIRE's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -114,13 +116,7 @@ impl Svid {
     /// Unix second of its renewal: after 40 to 50 % of its lifetime. `spread`, from 0 to 1, selects
     /// the point. SPIRE's agent renews after half of the lifetime, plus or minus 10 %.
     pub fn renew_at(&self, spread: f64) -> i64 {
-        let life = self.expires_at.saturating_sub(self.issued_at).max(0);
-        #[allow(
-            clippy::cast_possible_truncation,
-            reason = "a part of a span of seconds"
-        )]
-        let waits = (life as f64 * (0.4 + 0.1 * spread)) as i64;
-        self.issued_at.saturating_add(waits)
+        Term::new(self.issued_at, self.expires_at, spread).renew_at
     }
 
     /// Id of the issuing authority, from the last certificate of the chain.

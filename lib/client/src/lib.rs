@@ -4,6 +4,8 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | [`tls`], [`servers`] | verified connections to nodes, load balancing and retries |
+//! | [`watch`] | an agent's stream of changes: heartbeats, and when to open the next one |
+//! | [`renewal`] | when an agent renews X.509-SVIDs, and which of them together |
 //! | [`proxy`] | connections through HTTP proxies |
 //! | [`attest`] | node attestation |
 //! | [`credentials`] | keys, CSRs and X.509-SVIDs |
@@ -31,6 +33,7 @@ pub mod missed_roots;
 #[doc(hidden)]
 pub mod node_keys;
 pub mod proxy;
+pub mod renewal;
 pub mod seen;
 pub mod servers;
 pub mod state;
@@ -41,6 +44,7 @@ pub mod tls;
 pub mod used;
 #[doc(hidden)]
 pub mod version;
+pub mod watch;
 pub mod wire;
 pub mod wit;
 pub mod workload;

@@ -1,6 +1,7 @@
 //! How Chancery's agent discovers nodes, attests to them and selects among them, with real
 //! processes.
 
+mod connections;
 pub(crate) mod fleet;
 
 use std::path::Path;
@@ -253,7 +254,7 @@ async fn drive(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agents_after_node_restart_rebalance_over_all_nodes() -> anyhow::Result<()> {
+async fn agents_after_node_restart_use_it_again() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&Options {
         keys: "disk",
         ..Options::default()
@@ -278,18 +279,16 @@ async fn agents_after_node_restart_rebalance_over_all_nodes() -> anyhow::Result<
     cluster.restart(&lost, &[])?;
     let returned = Instant::now();
     loop {
-        let calls = drive(&cluster, &mut fleet, count(30, 100)).await?;
-        let max = calls.iter().copied().max().context("nodes")?;
-        #[allow(clippy::cast_precision_loss, reason = "a few thousand")]
-        let ratio = (max * calls.len()) as f64 / calls.iter().sum::<usize>() as f64;
-        println!(
-            "{} agents, {:?} after a node returned: calls {calls:?}, max/mean {ratio:.2}",
-            fleet.len(),
-            returned.elapsed()
-        );
-        if ratio <= 1.2 {
+        let calls = drive(&cluster, &mut fleet, 1).await?;
+        // Each agent calls the node that it watches, and chooses that at random. So the shares of
+        // 30 agents vary widely.
+        if calls[2] >= 2 {
             return Ok(());
         }
-        ensure!(returned.elapsed() < LIMIT, "the agents did not rebalance");
+        ensure!(
+            returned.elapsed() < LIMIT,
+            "the agents did not rebalance: {calls:?}"
+        );
+        pace().await;
     }
 }

@@ -1,6 +1,8 @@
 //! Regions of nodes and agents, and the preferred region of the leader. All nodes are equally near
 //! here; `faults` has the tests with delay.
 
+use std::ops::Range;
+
 use anyhow::{Context as _, ensure};
 use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually, text};
 use chancery_tests::host::{Host, Setup};
@@ -50,16 +52,16 @@ async fn agent_in(cluster: &Cluster, region: &str) -> anyhow::Result<(Host, Work
     Ok((agent, workload))
 }
 
-/// Signs until at least `least` of 40 calls reach each node.
-async fn until_shares(
+/// Signs until 40 calls in a row reach the nodes at the positions `region`.
+async fn until_served_by(
     workload: &mut Workload,
     nodes: &[Node],
-    least: &[usize],
+    region: Range<usize>,
 ) -> anyhow::Result<()> {
     let began = std::time::Instant::now();
     loop {
         let calls = sign(workload, nodes, 40).await?;
-        if calls.iter().zip(least).all(|(calls, least)| calls >= least) {
+        if calls[region.clone()].iter().sum::<usize>() >= 40 {
             return Ok(());
         }
         ensure!(began.elapsed() < LIMIT, "{calls:?}");
@@ -71,14 +73,14 @@ async fn agent_with_region_prefers_it_leaves_it_and_returns() -> anyhow::Result<
     let mut cluster = start([("us", None), ("us", None), ("eu", None)]).await?;
     let nodes = cluster.nodes().to_vec();
     let (_us, mut workload) = agent_in(&cluster, "us").await?;
-    until_shares(&mut workload, &nodes, &[10, 10, 0]).await?;
+    until_served_by(&mut workload, &nodes, 0..2).await?;
     let calls = sign(&mut workload, &nodes, 100).await?;
     ensure!(calls[0] + calls[1] >= 95, "{calls:?}");
 
     let (eu, mut workload) = agent_in(&cluster, "eu").await?;
-    until_shares(&mut workload, &nodes, &[0, 0, 40]).await?;
+    until_served_by(&mut workload, &nodes, 2..3).await?;
     stop(&cluster, &nodes[2].id).await?;
-    until_shares(&mut workload, &nodes[..2], &[10, 10]).await?;
+    until_served_by(&mut workload, &nodes[..2], 0..2).await?;
     let health = text(&eu.command(&["healthcheck", "-verbose"])?.output()?);
     ensure!(health.contains("every node of region \"eu\""), "{health}");
     let status = cluster.status(&nodes[0])?;
@@ -90,7 +92,7 @@ async fn agent_with_region_prefers_it_leaves_it_and_returns() -> anyhow::Result<
     );
 
     cluster.restart(&nodes[2].id, &[])?;
-    until_shares(&mut workload, &nodes, &[0, 0, 40]).await?;
+    until_served_by(&mut workload, &nodes, 2..3).await?;
     let health = text(&eu.command(&["healthcheck", "-verbose"])?.output()?);
     ensure!(!health.contains("region"), "{health}");
     Ok(())

@@ -100,6 +100,54 @@ fn plan_signs_missing_svids_first_then_those_that_expire_first() {
 }
 
 #[test]
+fn plan_renews_svids_of_one_lifetime_together_unless_a_workload_waits() {
+    let arrived = |id, issued_at, renew_at| {
+        let (id, mut cached) = cached(id, 1, renew_at, 9_000);
+        Arc::make_mut(&mut cached.svid).issued_at = issued_at;
+        (id, cached)
+    };
+    let cached = BTreeMap::from([
+        arrived("due", 0, NOW),
+        arrived("due-unused", 0, NOW),
+        arrived("half-way", 500, 1_500),
+        arrived("young", 501, 1_501),
+        arrived("longer", 0, 1_900),
+    ]);
+    let registry = registry(&["due", "due-unused", "half-way", "young", "longer", "late"]);
+    let together = ["due", "due-unused", "half-way"];
+    assert_eq!(planned(&registry, &cached, &["due"], 9).0, together);
+    assert_eq!(planned(&registry, &cached, &[], 9).0, together);
+    assert_eq!(
+        planned(&registry, &cached, &["due", "late"], 9).0,
+        ["late", "due"]
+    );
+}
+
+#[test]
+fn note_wanted_asks_for_a_plan_only_if_an_svid_is_missing_or_due() {
+    let registry = registry(&["good", "due", "changed", "missing"]);
+    let mut all = BTreeMap::from([
+        cached("good", 1, 1_500, 2_000),
+        cached("due", 1, NOW, 2_000),
+        cached("changed", 0, 1_500, 2_000),
+    ]);
+    for (id, is_served) in [
+        ("good", true),
+        ("due", false),
+        ("changed", false),
+        ("missing", false),
+    ] {
+        let ids = BTreeSet::from([id.to_owned()]);
+        assert_eq!(
+            note_wanted(NOW, &registry, &mut all, &ids),
+            is_served,
+            "{id}"
+        );
+    }
+    assert_eq!(all["good"].wanted_at, NOW);
+}
+
+#[test]
 fn plan_prefetches_svids_up_to_the_cache_size() {
     let registry = registry(&["a", "b", "c", "late"]);
     let cached = BTreeMap::from([cached("a", 1, 900, 2_000)]);

@@ -59,7 +59,7 @@ impl WitRenewer {
             if due.is_empty() {
                 tokio::select! {
                     changed = snapshots.changed() => if changed.is_err() { return },
-                    () = cache.demand.more() => {}
+                    _ = cache.demand.more() => {}
                     () = tokio::time::sleep(CHECK_INTERVAL), if !cache.is_empty() => {}
                 }
                 continue;

@@ -2,7 +2,8 @@
 //! parameters.
 //!
 //! Of two random [preferred](preference) nodes, the less busy one receives the call, if the
-//! difference is clear. A node that failed is excluded for a time that grows with each failure.
+//! difference is clear. An agent's watched node is always the first of the two, and loses a call only
+//! if it is clearly slower. A node that failed is excluded for a time that grows with each failure.
 //! Then a single call probes whether it works again.
 
 mod preference;
@@ -27,7 +28,8 @@ const EXCLUSION_FIRST: Duration = Duration::from_secs(1);
 const EXCLUSION_MAX: Duration = Duration::from_secs(8);
 /// Longest pause that a node can request for itself.
 const REQUESTED_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Calls that may be sent to a second node because the first is slow; ten responses add one more.
+/// Calls that may be sent to a second node because the first is slow; ten responses or heartbeats
+/// add one more.
 /// Without this limit, hedging would slow down an overloaded cluster.
 const HEDGE_BUDGET_MAX: f64 = 3.0;
 const HEDGE_BUDGET_PER_ANSWER: f64 = 0.1;
@@ -96,10 +98,14 @@ impl Node {
         self.latency.mul_f64(counts)
     }
 
-    /// Estimated time for one more call.
+    /// Estimated seconds for a call while no other is in progress.
+    fn call_seconds(&self, now: Instant) -> f64 {
+        self.latency(now).max(LATENCY_FLOOR).as_secs_f64()
+    }
+
+    /// Estimated seconds for one more call.
     fn cost(&self, now: Instant) -> f64 {
-        let latency = self.latency(now).max(LATENCY_FLOOR);
-        latency.as_secs_f64() * f64::from(self.calls + 1)
+        self.call_seconds(now) * f64::from(self.calls + 1)
     }
 }
 
@@ -131,6 +137,10 @@ pub(super) struct Balancer {
     nodes: BTreeMap<Address, Node>,
     hedge_budget: f64,
     preference: Preference,
+    /// The node of the agent's stream. After a renewal of its SVID, that of its next stream.
+    watched: Option<Address>,
+    /// The watched node reports its health by itself.
+    has_heartbeats: bool,
 }
 
 impl Balancer {
@@ -139,6 +149,8 @@ impl Balancer {
             nodes: BTreeMap::new(),
             hedge_budget: HEDGE_BUDGET_MAX,
             preference: Preference::None,
+            watched: None,
+            has_heartbeats: false,
         }
     }
 
@@ -173,6 +185,40 @@ impl Balancer {
         })
     }
 
+    pub(super) fn set_watched(&mut self, address: Option<Address>) {
+        self.watched = address;
+        self.has_heartbeats = false;
+    }
+
+    /// Replaces the watched node, if there is one, by a random preferred node.
+    pub(super) fn choose_next_watched(
+        &mut self,
+        now: Instant,
+        random_below: impl FnMut(usize) -> usize,
+    ) {
+        if self.watched.take().is_some() {
+            self.watched = self.pick(now, &[], random_below);
+        }
+    }
+
+    pub(super) fn note_heartbeat(&mut self, address: &Address, is_impaired: bool) {
+        self.has_heartbeats = true;
+        self.set_impaired(address, is_impaired);
+        // An agent makes too few calls to refill the budget.
+        self.refill_hedge_budget();
+    }
+
+    fn refill_hedge_budget(&mut self) {
+        let more = self.hedge_budget + HEDGE_BUDGET_PER_ANSWER;
+        self.hedge_budget = more.min(HEDGE_BUDGET_MAX);
+    }
+
+    /// Whether no member answers. Behind a load balancer, only the configured address may ever answer.
+    fn is_cut_off(&self) -> bool {
+        let mut nodes = self.nodes.values();
+        nodes.all(|node| node.is_fallback || node.is_unreachable)
+    }
+
     /// The node for the next call, except those in `asked`. `random_below(n)` returns a random
     /// number smaller than `n`. `None` if there is no other node, or all requested a pause.
     pub(super) fn pick(
@@ -182,11 +228,7 @@ impl Balancer {
         mut random_below: impl FnMut(usize) -> usize,
     ) -> Option<Address> {
         let left = || self.nodes.iter().filter(|(a, _)| !asked.contains(a));
-        // Behind a load balancer, only the configured address may ever answer.
-        let is_cut_off = self
-            .nodes
-            .values()
-            .all(|node| node.is_fallback || node.is_unreachable);
+        let is_cut_off = self.is_cut_off();
         for is_fallback in [is_cut_off, !is_cut_off] {
             let able: Vec<_> = left()
                 .filter(|(_, node)| node.is_fallback == is_fallback && node.is_available(now))
@@ -195,11 +237,19 @@ impl Balancer {
                 [] => {}
                 [(address, _)] => return Some((*address).clone()),
                 several => {
-                    let one = random_below(several.len());
+                    let watched = several
+                        .iter()
+                        .position(|(address, _)| self.watched.as_ref() == Some(*address));
+                    let one = watched.unwrap_or_else(|| random_below(several.len()));
                     // A different node, all with equal probability.
                     let other = (one + 1 + random_below(several.len() - 1)) % several.len();
                     let (one, other) = (several[one], several[other]);
-                    let is_busy = one.1.cost(now) > BUSY_FACTOR * other.1.cost(now);
+                    // Calls in progress are no reason for a handshake with another node.
+                    let cost = match watched {
+                        Some(_) => Node::call_seconds,
+                        None => Node::cost,
+                    };
+                    let is_busy = cost(one.1, now) > BUSY_FACTOR * cost(other.1, now);
                     return Some(if is_busy { other.0 } else { one.0 }.clone());
                 }
             }
@@ -262,8 +312,7 @@ impl Balancer {
                 if !matches!(node.exclusion, Some((Exclusion::Busy, until)) if until > now) {
                     node.exclusion = None;
                 }
-                let more = self.hedge_budget + HEDGE_BUDGET_PER_ANSWER;
-                self.hedge_budget = more.min(HEDGE_BUDGET_MAX);
+                self.refill_hedge_budget();
             }
             Outcome::Busy(pause) => {
                 node.exclusion = Some((Exclusion::Busy, now + pause.min(REQUESTED_PAUSE_MAX)));

@@ -1,24 +1,25 @@
 //! Connections to nodes, opened on first use.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::{Address, Shared};
-use crate::proxy::Proxy;
 
 /// Time limit for a connection, TLS handshake included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of HTTP/2 pings while a node is silent and calls are open. SPIRE's servers close a
 /// connection at the fourth ping, and no call lasts longer. With the timeout, an agent leaves a node that
-/// hangs within 8 s, so that changes still reach its workloads within 10 s.
+/// hangs within 8 s, so that changes still reach its workloads within 10 s. The heartbeats of a
+/// watched node come more often, so that no pings are sent while it is healthy.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -27,8 +28,15 @@ pub(super) struct Connections {
     /// Also used when a connection is opened again.
     config: Arc<ArcSwap<rustls::ClientConfig>>,
     shared: Arc<Shared>,
-    /// Each with the cluster that its handshakes name, as ALPN protocols.
-    channels: BTreeMap<Address, (Vec<Vec<u8>>, Channel)>,
+    channels: BTreeMap<Address, Connection>,
+}
+
+struct Connection {
+    channel: Channel,
+    /// The cluster that its handshakes name, as ALPN protocols.
+    protocols: Vec<Vec<u8>>,
+    /// When the last call began.
+    used_at: Instant,
 }
 
 impl Connections {
@@ -49,8 +57,12 @@ impl Connections {
     pub(super) fn to(&mut self, address: &Address) -> Channel {
         let protocols = self.shared.cluster_protocols(address);
         let channel = self.open_or_temporary(address);
-        self.channels
-            .insert(address.clone(), (protocols, channel.clone()));
+        let connection = Connection {
+            channel: channel.clone(),
+            protocols,
+            used_at: Instant::now(),
+        };
+        self.channels.insert(address.clone(), connection);
         channel
     }
 
@@ -58,7 +70,9 @@ impl Connections {
     /// dropped.
     pub(super) fn open_or_temporary(&self, address: &Address) -> Channel {
         match self.channels.get(address) {
-            Some((named, open)) if *named == self.shared.cluster_protocols(address) => open.clone(),
+            Some(open) if open.protocols == self.shared.cluster_protocols(address) => {
+                open.channel.clone()
+            }
             _ => dial(address, &self.config, &self.shared),
         }
     }
@@ -66,6 +80,12 @@ impl Connections {
     /// The next call opens a new connection.
     pub(super) fn remove(&mut self, address: &Address) {
         self.channels.remove(address);
+    }
+
+    /// Closes the connections without a new call within `time`, except the one to `watched`.
+    pub(super) fn keep_used_within(&mut self, time: Duration, watched: &Address) {
+        self.channels
+            .retain(|address, open| address == watched || open.used_at.elapsed() < time);
     }
 
     /// Closes connections to removed nodes.
@@ -87,7 +107,7 @@ fn dial(
         let protocols = shared.cluster_protocols(&address);
         Arc::make_mut(&mut config).alpn_protocols.extend(protocols);
         async move {
-            let stream = connect(&address, &shared.proxy).await?;
+            let stream = connect(&address, &shared).await?;
             stream.set_nodelay(true)?;
             let connector = tokio_rustls::TlsConnector::from(config);
             let stream = connector
@@ -105,13 +125,24 @@ fn dial(
         .connect_with_connector_lazy(connector)
 }
 
-async fn connect(address: &Address, proxy: &Proxy) -> std::io::Result<TcpStream> {
+async fn connect(address: &Address, shared: &Shared) -> std::io::Result<TcpStream> {
+    let proxy = &shared.proxy;
     match address.socket {
-        Some(socket) if !proxy.is_for(&address.host, address.port) => {
-            TcpStream::connect(socket).await
-        }
+        Some(socket) if !proxy.is_for(&address.host, address.port) => match shared.source.get() {
+            Some(source) => connect_from(*source, socket).await,
+            None => TcpStream::connect(socket).await,
+        },
         _ => proxy.connect(&address.host, address.port).await,
     }
+}
+
+async fn connect_from(source: IpAddr, to: SocketAddr) -> std::io::Result<TcpStream> {
+    let socket = match source {
+        IpAddr::V4(_) => TcpSocket::new_v4()?,
+        IpAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.bind(SocketAddr::new(source, 0))?;
+    socket.connect(to).await
 }
 
 /// The name for TLS routers (SNI); IP addresses are not sent. The certificate's SPIFFE ID identifies

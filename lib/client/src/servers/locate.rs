@@ -1,5 +1,5 @@
 //! Asks each node for its region, and measures the round trip to it, in the background. While the client
-//! makes calls, it also asks whether the node is impaired.
+//! makes calls, it also asks whether the node is impaired, unless the node's heartbeats say so.
 //!
 //! The latency of other calls says little about distance: it includes signing and quorums, and an
 //! agent may make only a few calls an hour. SPIRE's servers do not know the method; their
@@ -32,6 +32,9 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 1 << 10;
 /// Average time between two measurements.
 const INTERVAL: Duration = Duration::from_secs(15 * 60);
+/// The same for a near node, if the client has no region. That node cannot come nearer, and each
+/// measurement costs it a handshake.
+const INTERVAL_IF_NEAR: Duration = Duration::from_secs(6 * 3_600);
 /// The same after a first measurement that is not near: a host is often busy when it starts.
 const INTERVAL_TO_CONFIRM: Duration = Duration::from_secs(5);
 /// Shortest time between two checks of a node's health.
@@ -77,10 +80,14 @@ async fn one_node(shared: Arc<Shared>, connections: Arc<Mutex<Connections>>, add
                     location.distance = location.distance.min(previous);
                 }
                 tracing::debug!(%address, ?location, "located a server");
+                let is_settled =
+                    location.distance <= NEAR && lock(&shared.nodes).region().is_none();
                 shared.located(&address, Some(location));
                 backoff.reset();
                 let interval = if is_doubtful {
                     INTERVAL_TO_CONFIRM
+                } else if is_settled {
+                    INTERVAL_IF_NEAR
                 } else {
                     INTERVAL
                 };

@@ -4,6 +4,8 @@
 //! that hangs delays a call by seconds only. After a renewal of the client's SVID, all connections
 //! are opened again. Calls may be sent twice, so they must be idempotent.
 //!
+//! An agent's calls use the node that it [watches](crate::watch), as long as that node is a good choice.
+//!
 //! `balancer` selects the node, `call` sends a call, `names` resolves addresses, `locate` finds
 //! the region and the distance of each node, and `dial` connects, through a proxy if there is one.
 
@@ -16,8 +18,9 @@ mod dial;
 mod locate;
 mod names;
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use chancery_base::environment;
@@ -49,6 +52,9 @@ const LOOKUP_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(1);
 /// How long a call waits for a new identity after the old one was refused.
 const IDENTITY_CHANGE_WAIT: Duration = Duration::from_secs(2);
 
+/// An agent closes a connection to a node that it does not watch after this time without calls.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+
 /// The nodes of a cluster.
 pub struct Servers {
     shared: Arc<Shared>,
@@ -64,6 +70,8 @@ pub struct Servers {
 /// The state that all clients of the same nodes share.
 struct Shared {
     proxy: Arc<Proxy>,
+    /// The local address of connections, if the system is not to choose it.
+    source: OnceLock<IpAddr>,
     names: Mutex<Names>,
     nodes: Mutex<Balancer>,
     failed: Notify,
@@ -91,6 +99,7 @@ impl Servers {
         let shared = Arc::new(Shared {
             names: Mutex::new(Names::new(addresses, Arc::clone(&proxy))),
             proxy,
+            source: OnceLock::new(),
             nodes: Mutex::new(Balancer::new()),
             failed: Notify::new(),
             nodes_updated: Notify::new(),
@@ -109,6 +118,14 @@ impl Servers {
             lookups: Arc::new(lookups),
             locating: Mutex::default(),
         })
+    }
+
+    /// Connects from this local address, except through a proxy. So one process can act as many hosts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_source(self, source: IpAddr) -> Self {
+        self.shared.source.get_or_init(|| source);
+        self
     }
 
     /// The same servers, called without a client certificate.
@@ -142,6 +159,8 @@ impl Servers {
         identity: &impl Credential,
     ) -> Result<(), rustls::Error> {
         let config = config_with_key(Some(trust), Some(identity.certified_key()?))?;
+        // All connections are opened again anyway, so this evens the load at no cost.
+        lock(&self.shared.nodes).choose_next_watched(Instant::now(), random_below);
         *lock(&self.connections) = self.shared.connections(config);
         self.identities.send_modify(|count| *count += 1);
         Ok(())
@@ -175,7 +194,7 @@ impl Servers {
 
     /// From now on, calls and new streams prefer the healthy nodes of `region`, and otherwise nodes
     /// that are clearly nearer than the others. For that, each node receives a small call now and
-    /// about every 15 minutes, so set the trusted roots first. Needs a tokio runtime.
+    /// from time to time, so set the trusted roots first. Needs a tokio runtime.
     pub fn prefer_near(&self, region: Option<String>) {
         let region = region.filter(|region| !region.is_empty());
         let preference = region.map_or(Preference::Nearest, Preference::Region);
@@ -253,7 +272,36 @@ impl Servers {
     pub fn avoid(&self, address: &Address) {
         let ticket = self.shared.begin(address.clone());
         self.shared.end(&ticket, Outcome::Failed);
+        self.disconnect(address);
+    }
+
+    /// The next call to a node opens a new connection. Calls in progress continue.
+    pub(crate) fn disconnect(&self, address: &Address) {
         lock(&self.connections).remove(address);
+    }
+
+    /// Sets the node of the agent's stream, which calls prefer.
+    pub(crate) fn set_watched(&self, address: Option<Address>) {
+        lock(&self.shared.nodes).set_watched(address);
+    }
+
+    /// Records a heartbeat of the watched node, and closes idle connections to the others.
+    pub(crate) fn note_heartbeat(&self, address: &Address, is_impaired: bool) {
+        let mut nodes = lock(&self.shared.nodes);
+        nodes.note_heartbeat(address, is_impaired);
+        report_region(&nodes);
+        drop(nodes);
+        lock(&self.connections).keep_used_within(IDLE_MAX, address);
+    }
+
+    /// How many nodes a new stream would be spread over, wherever they are.
+    pub(crate) fn choices(&self) -> usize {
+        lock(&self.shared.nodes).choices()
+    }
+
+    /// Whether a new stream would prefer another node, if all nodes were healthy.
+    pub(crate) fn has_nearer_than(&self, address: &Address) -> bool {
+        lock(&self.shared.nodes).has_nearer_than(address)
     }
 
     /// Whether a node has presented a certificate of an unknown root since this was last called.

@@ -214,7 +214,10 @@ async fn open_after_set_members_uses_the_members() {
     let servers = servers(&NODES[..1]);
     let at = async || servers.open(|_| async { Ok(()) }).await.expect("opens").1;
     assert_eq!(at().await.to_string(), NODES[0]);
+    servers.set_members(NODES.map(String::from).into());
+    assert_eq!(servers.choices(), 3);
     servers.set_members(vec![NODES[1].into()]);
+    assert_eq!(servers.choices(), 1);
     for _ in 0..10 {
         assert_eq!(at().await.to_string(), NODES[1]);
     }

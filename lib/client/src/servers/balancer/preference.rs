@@ -72,9 +72,30 @@ impl Balancer {
     }
 
     /// Whether a call to `called` is a reason to ask `address` for its health: only nodes in use are
-    /// asked, and those that may have recovered.
+    /// asked, and those that may have recovered. A node that sends heartbeats is not.
     pub(in crate::servers) fn needs_check(&self, address: &Address, called: &Address) -> bool {
+        if self.has_heartbeats && self.watched.as_ref() == Some(address) {
+            return false;
+        }
         address == called || self.nodes.get(address).is_some_and(|node| node.is_impaired)
+    }
+
+    /// The number of nodes that are not just a fallback.
+    pub(in crate::servers) fn choices(&self) -> usize {
+        self.regular().count()
+    }
+
+    /// Whether other nodes rank higher by their locations. Their health does not count, because an
+    /// agent that makes no calls does not notice a recovery.
+    pub(in crate::servers) fn has_nearer_than(&self, address: &Address) -> bool {
+        let Some(own) = self.nodes.get(address) else {
+            return true;
+        };
+        if own.is_fallback {
+            return !self.is_cut_off();
+        }
+        let (best, _) = self.split(self.regular().collect());
+        best.iter().all(|(near, _)| *near != address)
     }
 
     /// Until when a call should wait for the locations of new nodes.

@@ -324,3 +324,76 @@ fn pick_impaired_node_only_if_no_other_answers() {
     fail(&mut nodes, &address(2), now);
     assert_shared_by(&nodes, now, &[1]);
 }
+
+#[test]
+fn pick_returns_the_watched_node_unless_it_is_slow_impaired_or_failed() {
+    let (mut nodes, mut now) = three();
+    let watched = address(2);
+    nodes.set_watched(Some(watched.clone()));
+    let _burst: Vec<_> = (0..9).map(|_| nodes.begin(watched.clone(), now)).collect();
+    assert_shared_by(&nodes, now, &[2]);
+    let hedge = nodes.pick(now, std::slice::from_ref(&watched), dice());
+    assert!(hedge.is_some_and(|other| other != watched));
+
+    calls(&mut nodes, &mut now, 1, |_| MS * 900);
+    assert_shared_by(&nodes, now, &[1, 3]);
+    now += LATENCY_HALF_LIFE * 3;
+    assert_shared_by(&nodes, now, &[2]);
+
+    nodes.note_heartbeat(&watched, true);
+    assert_shared_by(&nodes, now, &[1, 3]);
+    nodes.note_heartbeat(&watched, false);
+    assert_shared_by(&nodes, now, &[2]);
+
+    fail(&mut nodes, &watched, now);
+    assert_shared_by(&nodes, now, &[1, 3]);
+}
+
+#[test]
+fn choose_next_watched_spreads_agents_evenly_and_binds_no_other_client() {
+    let (mut nodes, now) = three();
+    nodes.choose_next_watched(now, dice());
+    assert_shared_by(&nodes, now, &[1, 2, 3]);
+    let (mut dice, mut went) = (dice(), BTreeMap::<_, usize>::new());
+    for _ in 0..3_000 {
+        nodes.set_watched(Some(address(1)));
+        nodes.choose_next_watched(now, &mut dice);
+        *went.entry(nodes.watched.clone()).or_default() += 1;
+    }
+    assert!(went.values().all(|n| (900..1_100).contains(n)), "{went:?}");
+}
+
+#[test]
+fn needs_check_of_the_watched_node_only_without_heartbeats() {
+    let (mut nodes, _) = three();
+    let (watched, other) = (address(1), address(2));
+    nodes.set_watched(Some(watched.clone()));
+    assert!(nodes.needs_check(&watched, &watched));
+    nodes.note_heartbeat(&watched, true);
+    assert!(!nodes.needs_check(&watched, &watched));
+    assert!(nodes.needs_check(&other, &other));
+    nodes.set_watched(None);
+    assert!(nodes.needs_check(&watched, &other), "it may recover");
+}
+
+#[test]
+fn has_nearer_than_counts_failed_nodes_of_the_region() {
+    let (mut nodes, now) = located(Some("eu"), &[("eu", 1), ("eu", 30), ("us", 2)]);
+    for own in addresses(&[1, 2]) {
+        fail(&mut nodes, &own, now);
+        nodes.located(&own, None);
+    }
+    let is_detour = [1, 2, 3, 4].map(|n| nodes.has_nearer_than(&address(n)));
+    assert_eq!(is_detour, [false, false, true, true], "4 is no member");
+}
+
+#[test]
+fn has_nearer_than_a_load_balancer_only_if_a_member_answers() {
+    let (mut nodes, now) = three();
+    nodes.set(&addresses(&[1, 2, 3]), &addresses(&[9]), now);
+    assert!(nodes.has_nearer_than(&address(9)));
+    for member in addresses(&[1, 2, 3]) {
+        nodes.located(&member, None);
+    }
+    assert!(!nodes.has_nearer_than(&address(9)));
+}
