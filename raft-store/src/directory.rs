@@ -4,8 +4,10 @@
 //! tables. The cost of a lookup depends only on the size of its result.
 
 mod access;
+mod authorization;
 mod basis;
 mod by_name;
+mod by_selector;
 mod by_sequence;
 mod chains;
 mod children;
@@ -35,8 +37,10 @@ use chancery_identity::swarm::is_within;
 use prost::Message;
 
 pub use self::access::Access;
-pub use self::basis::Basis;
+pub use self::authorization::Authorization;
 use self::basis::LookupKey;
+pub use self::basis::{Basis, Revision};
+use self::by_selector::BySelector;
 pub use self::children::Trusting;
 pub use self::departments::Departments;
 use self::entries::Entries;
@@ -53,7 +57,7 @@ use crate::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Child, Cluster, Department, DownstreamCa,
     Entry, JoinToken, KeyIntent, Member, Rotations, Selector, TokenLogin,
 };
-use crate::model::{ClosedOrigin, Invitation, NodeToken};
+use crate::model::{ClosedOrigin, Invitation, NodeToken, RetiredCluster};
 use crate::store::{Row, StoreError};
 use crate::view::{Guarded, Lookup, Table, Writes, decode, meta, parent_key, prefix_end};
 
@@ -67,6 +71,7 @@ pub struct Directory {
     entries: Entries,
     agents: BTreeMap<String, Arc<Agent>>,
     agent_sequence: BTreeMap<u64, Arc<Agent>>,
+    agent_selectors: BySelector,
     /// Without banned agents.
     agent_expiry: Expiry<String>,
     /// By token digest.
@@ -86,6 +91,8 @@ pub struct Directory {
     token_logins: BTreeMap<String, TokenLogin>,
     /// Downstream clusters, by row key.
     nested: BTreeMap<Vec<u8>, Arc<Child>>,
+    /// By cluster ID.
+    retired_clusters: BTreeMap<String, RetiredCluster>,
     federation: Federation,
     ledger: Ledger,
     swarms: Swarms,
@@ -136,6 +143,9 @@ impl Directory {
                 None => self.hot.remove(row_key),
             };
         }
+        if table != Table::Agents {
+            self.entries.changes.note_table(table);
+        }
         match table {
             Table::Meta if key == meta::CLUSTER => {
                 self.cluster = value_of(table, value)?.unwrap_or_default()
@@ -157,13 +167,20 @@ impl Directory {
             Table::Agents => {
                 let path = text(table, key)?;
                 self.entries.changes.note(LookupKey::Agent(&path));
-                if let Some(old) = self.agents.remove(&path) {
+                let new = value_of::<Agent>(table, value)?;
+                let old = self.agents.remove(&path);
+                let both = old.as_deref().zip(new.as_ref());
+                if !both.is_some_and(|(old, new)| is_same_host(old, new)) {
+                    self.entries.changes.note_table(table);
+                    self.agent_selectors.replace(old.as_deref(), new.as_ref());
+                }
+                if let Some(old) = old {
                     self.agent_sequence.remove(&old.sequence);
                     self.hosts.servers -= usize::from(old.is_server());
                     self.departments.agents.remove(&old.department);
                     self.agent_expiry.remove(old.expires_at, path.clone());
                 }
-                if let Some(agent) = value_of::<Agent>(table, value)? {
+                if let Some(agent) = new {
                     let agent = Arc::new(agent);
                     self.hosts.servers += usize::from(agent.is_server());
                     self.departments.agents.add(&agent.department);
@@ -252,6 +269,13 @@ impl Directory {
                 match value_of::<Child>(table, value)? {
                     Some(child) => self.nested.insert(key.to_vec(), Arc::new(child)),
                     None => self.nested.remove(key),
+                };
+            }
+            Table::RetiredClusters => {
+                let id = text(table, key)?;
+                match value_of(table, value)? {
+                    Some(retired) => self.retired_clusters.insert(id, retired),
+                    None => self.retired_clusters.remove(&id),
                 };
             }
             Table::Departments => {
@@ -655,6 +679,13 @@ impl Directory {
         self.entries.changes.still_hold(basis)
     }
 
+    /// Stays the same until a row of one of these tables changes, so that a periodic check need not read them again.
+    /// Of an agent, only its sequence, attestation type, selectors, department and version count: its SVIDs change
+    /// all the time.
+    pub fn revision(&self, tables: &[Table]) -> Revision {
+        self.entries.changes.revision(tables)
+    }
+
     /// Calls `looked_up` with everything that the answer depends on.
     fn authorized<'a>(
         &'a self,
@@ -710,9 +741,14 @@ impl Directory {
     /// were, authorized for it. A node alias has only itself.
     pub fn above(&self, entry: &Arc<Entry>) -> Above {
         let mut above = Above::default();
+        self.add_above(&mut above, entry);
+        above
+    }
+
+    /// Adds the ancestors of an entry. It does not walk above the paths that are there already.
+    fn add_above(&self, above: &mut Above, entry: &Arc<Entry>) {
         if entry.parent_path == SERVER_PATH {
-            above.aliases.push(Arc::clone(entry));
-            return above;
+            return above.aliases.push(Arc::clone(entry));
         }
         let mut todo = vec![&entry.parent_path];
         while let Some(path) = todo.pop() {
@@ -727,46 +763,13 @@ impl Directory {
                 }
             }
         }
-        above
     }
 
-    /// The entry `id`, if the agent with this path is authorized for it, and its SPIFFE ID is not locked.
-    ///
-    /// Walks from the entry up to a root, so the cost depends on the depth of the entry and not on
-    /// the number of the agent's entries.
-    pub fn authorized_entry(&self, agent_path: &str, id: &str) -> Option<Arc<Entry>> {
-        let entry = self
-            .entry(id)
-            .filter(|e| e.parent_path != SERVER_PATH && !self.is_locked(&e.spiffe_path))?;
-        // Most entries are direct children of their agent and need no search.
-        if entry.parent_path == agent_path {
-            return Some(Arc::clone(entry));
-        }
-        let agent = self.agents.get(agent_path);
-        let selectors: BTreeSet<&Selector> =
-            agent.iter().flat_map(|a| a.selectors.iter()).collect();
-        let mut seen = BTreeSet::new();
-        let mut todo: Vec<&str> = vec![&entry.parent_path];
-        while let Some(path) = todo.pop() {
-            if path == agent_path {
-                return Some(Arc::clone(entry));
-            }
-            if !seen.insert(path) {
-                continue;
-            }
-            for parent in self.entries_named(path) {
-                if parent.parent_path == SERVER_PATH {
-                    if !parent.selectors.is_empty()
-                        && parent.selectors.iter().all(|s| selectors.contains(s))
-                    {
-                        return Some(Arc::clone(entry));
-                    }
-                } else {
-                    todo.push(&parent.parent_path);
-                }
-            }
-        }
-        None
+    /// The ancestors of all these entries. Each is read once.
+    pub fn above_all(&self, entries: impl Iterator<Item = Arc<Entry>>) -> Above {
+        let mut above = Above::default();
+        entries.for_each(|entry| self.add_above(&mut above, &entry));
+        above
     }
 }
 
@@ -778,6 +781,15 @@ pub struct Above {
     pub paths: BTreeSet<String>,
     /// Node aliases on the way; agents that have all selectors of one are authorized for the entry.
     pub aliases: Vec<Arc<Entry>>,
+}
+
+/// See [`Directory::revision`].
+fn is_same_host(old: &Agent, new: &Agent) -> bool {
+    old.sequence == new.sequence
+        && old.attestation_type == new.attestation_type
+        && old.selectors == new.selectors
+        && old.department == new.department
+        && old.agent_version == new.agent_version
 }
 
 /// Whether the row is in [`Directory::hot`]. There is about one such row for each node that ever
@@ -884,5 +896,33 @@ mod tests {
             let absorbed = Directory::default().absorb_row(&row, Some(&[u8::MAX]));
             assert!(absorbed.is_ok(), "{table:?}");
         }
+    }
+
+    #[test]
+    fn revision_changes_with_its_tables_but_not_with_a_renewal() -> Result<(), StoreError> {
+        let mut directory = Directory::default();
+        let mut changes = |table: Table, row: Option<Vec<u8>>| {
+            let tables = [Table::Agents, Table::Entries];
+            let before = directory.revision(&tables);
+            directory.absorb_row(&table.key(b"/a"), row.as_deref())?;
+            Ok::<_, StoreError>(directory.revision(&tables) != before)
+        };
+        let agent = |serial: &str, department: &str| {
+            let agent = Agent {
+                serial: serial.into(),
+                department: department.into(),
+                ..Agent::default()
+            };
+            Some(agent.encode_to_vec())
+        };
+        assert!(changes(Table::Agents, agent("1", ""))?);
+        assert!(!changes(Table::Agents, agent("2", ""))?);
+        assert!(changes(Table::Agents, agent("2", "shop"))?);
+        assert!(changes(Table::Agents, None)?);
+        assert!(changes(Table::Entries, Some(Vec::new()))?);
+        assert!(!changes(Table::JoinTokens, Some(Vec::new()))?);
+        let empty = || Directory::default().revision(&[Table::Entries]);
+        assert_ne!(empty(), empty(), "a snapshot replaces the directory");
+        Ok(())
     }
 }

@@ -110,8 +110,10 @@ pub enum ChangeKind {
     SwarmRemoved,
     /// A swarm was created.
     SwarmCreated,
-    /// A department or the estate changed.
+    /// A department changed.
     DepartmentsChanged,
+    /// The estate changed.
+    EstateChanged,
     /// A lock or a rekey began, advanced or ended.
     LocksChanged,
     /// The SPIFFE ID with this path gained or lost the role `administrator`.

@@ -20,7 +20,7 @@ use crate::model::{Agent, Department, Entry, Selector};
 const WORK_MAX: usize = 500_000;
 /// Looking up the entries of an ID, which in `apply` also reads the writes of the batch.
 const WORK_OF_LOOKUP: usize = 25;
-/// Finding the agents of a node alias, which reads all agents.
+/// Finding the agents of a node alias, which can be many.
 const WORK_OF_ALIAS: usize = 1_000;
 
 /// What the search reads: the directory, or the state within a command.
@@ -183,10 +183,10 @@ impl Directory {
         entry.parent_path != SERVER_PATH && is_foreign(self, department, entry) == Ok(true)
     }
 
-    /// The paths of the agents that a node alias with these selectors matches. It reads all agents.
+    /// The paths of the agents that a node alias with these selectors matches.
     pub(crate) fn agents_with(&self, selectors: &[Selector]) -> BTreeSet<String> {
-        self.agents_after(0)
-            .filter(|agent| selectors.iter().all(|s| agent.selectors.contains(s)))
+        self.agents_having(selectors)
+            .into_iter()
             .map(|agent| agent.path.clone())
             .collect()
     }

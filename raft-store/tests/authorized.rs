@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chancery_raft_store::Directory;
+use chancery_raft_store::directory::EntryOwners;
 use chancery_raft_store::model::{Agent, Entry};
 use chancery_raft_store::view::Table;
 use proptest::prelude::*;
@@ -128,11 +129,13 @@ proptest! {
         let found: BTreeSet<String> = ids(&directory).into_iter().collect();
         prop_assert_eq!(&found, &expected);
         prop_assert!(ids(&directory).is_sorted());
+        let mut shared = directory.authorization(AGENT);
         for entry in &left {
-            let single = directory.authorized_entry(AGENT, &entry.id);
+            let single = directory.authorization(AGENT).entry(&entry.id);
+            prop_assert_eq!(&single, &shared.entry(&entry.id));
             prop_assert_eq!(single.is_some(), expected.contains(entry.id.as_str()), "{}", &entry.id);
         }
-        prop_assert!(directory.authorized_entry(AGENT, "none").is_none());
+        prop_assert!(directory.authorization(AGENT).entry("none").is_none());
         // An agent that lost an entry must be found among the ancestors of a removed entry, even
         // after all of them were removed.
         let held: BTreeSet<_> = agent.iter().flatten().map(|s| selector(s)).collect();
@@ -141,6 +144,10 @@ proptest! {
             let applies = |alias: &Arc<Entry>| alias.selectors.iter().all(|s| held.contains(s));
             above.paths.contains(AGENT) || above.aliases.iter().any(applies)
         });
+        let owners = EntryOwners::of(&directory, gone.iter().cloned());
+        let is_owner = owners.agents(&directory).len() == 1;
+        prop_assert!(found == before || agent.is_none() || is_owner);
+        prop_assert!(is_above || !is_owner);
         prop_assert!(found == before || is_above, "{:?} of {:?}", &found, &before);
     }
 }
@@ -240,7 +247,7 @@ fn authorized(entries: &[Entry], selectors: &[&str]) -> Vec<String> {
     let found = ids(&directory);
     for entry in entries {
         assert_eq!(
-            directory.authorized_entry(AGENT, &entry.id).is_some(),
+            directory.authorization(AGENT).entry(&entry.id).is_some(),
             found.contains(&entry.id.to_string())
         );
     }
@@ -303,5 +310,5 @@ fn authorized_entries_of_unknown_agent_are_its_children() {
     ];
     let directory = directory(&entries, None);
     assert_eq!(ids(&directory), ["1"]);
-    assert!(directory.authorized_entry(AGENT, "3").is_none());
+    assert!(directory.authorization(AGENT).entry("3").is_none());
 }

@@ -136,6 +136,21 @@ impl Sight {
         }
     }
 
+    /// Number of the entries that it sees, without the [automatic](Entry::is_automatic) ones.
+    pub fn written_entry_count(&self, directory: &Directory) -> usize {
+        let Some(own) = &self.departments else {
+            return directory.written_entry_count();
+        };
+        own.iter()
+            .filter(|department| !department.is_isolated())
+            .filter_map(|department| {
+                directory
+                    .departments()
+                    .written_entry_count(&department.prefix)
+            })
+            .sum()
+    }
+
     fn has(&self, is_it: impl Fn(&Department) -> bool) -> bool {
         let own = self.departments.as_ref();
         own.is_none_or(|own| own.iter().any(|department| is_it(department)))

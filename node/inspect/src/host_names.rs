@@ -1,11 +1,14 @@
 //! The names of hosts. They are derived from the state, and are only labels: no entry has one as its parent.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use chancery_base::host_name::{self as form, DEPARTMENT, KUBERNETES};
 use chancery_department::sight::Sight;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::{Agent, Department, Lock, LockKind, LockOwner, OriginKind};
+use chancery_raft_store::model::{
+    Agent, Department, Lock, LockKind, LockOwner, OriginKind, Selector,
+};
 use tonic::Status;
 
 /// Entries of an agent that are searched for the alias of its join token, which is created first.
@@ -50,14 +53,25 @@ pub fn find(directory: &Directory, sight: &Sight, text: &str) -> Result<Option<S
     if stem == name && is_seen(&path.as_str()) {
         return Ok(Some(path));
     }
-    let nodes = directory
-        .agents_after(0)
-        .take_while(|_| name.starts_with(KUBERNETES));
+    let nodes = kubernetes_nodes(directory, stem).into_iter();
     let candidates = directory
         .entries_named(&path)
         .map(|entry| entry.parent_path.as_str())
         .chain(nodes.map(|agent| agent.path.as_str()));
     only_one(directory, name, candidates.filter(is_seen))
+}
+
+/// The agents of all Kubernetes nodes with the node name of this stem.
+fn kubernetes_nodes<'a>(directory: &'a Directory, stem: &str) -> Vec<&'a Arc<Agent>> {
+    let parts = stem
+        .strip_prefix(KUBERNETES)
+        .and_then(|rest| rest.rsplit_once('/'));
+    parts.map_or_default(|(_, node)| {
+        directory.agents_having(&[Selector {
+            kind: "k8s_psat".into(),
+            value: format!("agent_node_name:{node}"),
+        }])
+    })
 }
 
 /// The path that a name or a SPIFFE ID stands for. In a department's own cluster, a name may leave out the prefix.

@@ -144,6 +144,7 @@ impl Writer {
             }
             ChangeKind::FederatedBundleRemoved(_)
             | ChangeKind::DepartmentsChanged
+            | ChangeKind::EstateChanged
             | ChangeKind::StateReplaced => {
                 return self.mark_all(model);
             }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use hashbrown::DefaultHashBuilder;
 
 use crate::model::Selector;
+use crate::view::Table;
 
 /// Slots for names; a power of two. The answer for one agent depends on about a hundred names. With
 /// this many slots, one change in a thousand invalidates it without need.
@@ -43,6 +44,8 @@ pub(super) struct Changes {
     directory: u64,
     last: u64,
     slots: Box<[u64]>,
+    /// The last change of each table, by its number.
+    tables: Box<[u64]>,
     hasher: DefaultHashBuilder,
 }
 
@@ -53,6 +56,7 @@ impl Default for Changes {
             directory: DIRECTORIES.fetch_add(1, Ordering::Relaxed),
             last: 0,
             slots: vec![0; SLOTS].into(),
+            tables: vec![0; 1 << u8::BITS].into(),
             hasher: DefaultHashBuilder::default(),
         }
     }
@@ -79,6 +83,19 @@ impl Changes {
         }
     }
 
+    pub(super) fn note_table(&mut self, table: Table) {
+        self.last += 1;
+        self.tables[table as usize] = self.last;
+    }
+
+    pub(super) fn revision(&self, tables: &[Table]) -> Revision {
+        let changes = tables.iter().map(|table| self.tables[*table as usize]);
+        Revision {
+            directory: self.directory,
+            last_change: changes.max().unwrap_or(0),
+        }
+    }
+
     /// A basis without names, as of now.
     pub(super) fn basis(&self) -> Basis {
         Basis {
@@ -100,6 +117,13 @@ impl Changes {
         };
         self.directory == basis.directory && basis.slots.iter().all(is_older)
     }
+}
+
+/// The state of some tables; see [`Directory::revision`](super::Directory::revision).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Revision {
+    directory: u64,
+    last_change: u64,
 }
 
 /// What an answer depends on; see [`Directory::still_holds`](super::Directory::still_holds).

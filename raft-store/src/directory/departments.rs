@@ -34,6 +34,8 @@ pub struct Departments {
 #[derive(Debug, Default)]
 struct Entries {
     count: usize,
+    /// Number of the [automatic](Entry::is_automatic) ones among them.
+    automatic: usize,
     guarded: Guarded,
 }
 
@@ -102,6 +104,12 @@ impl Departments {
     /// Number of entries below the prefix of a department; `None` if no department has that prefix.
     pub fn entry_count(&self, prefix: &str) -> Option<usize> {
         self.entries.get(prefix).map(|entries| entries.count)
+    }
+
+    /// The same without the [automatic](Entry::is_automatic) entries.
+    pub fn written_entry_count(&self, prefix: &str) -> Option<usize> {
+        let entries = self.entries.get(prefix)?;
+        Some(entries.count - entries.automatic)
     }
 
     /// Number of agents of a department, banned ones included.
@@ -179,7 +187,10 @@ impl Departments {
             self.flagged.remove(&entry.spiffe_path);
         }
         self.change(entry, |counted, department| {
-            counted.count -= usize::from(department.contains(&entry.spiffe_path));
+            if department.contains(&entry.spiffe_path) {
+                counted.count -= 1;
+                counted.automatic -= usize::from(entry.is_automatic());
+            }
             counted.guarded.remove(entry.id.as_str());
         });
     }
@@ -202,9 +213,51 @@ impl Departments {
 
 impl Entries {
     fn add(&mut self, department: &Department, entry: &Entry) {
-        self.count += usize::from(department.contains(&entry.spiffe_path));
+        if department.contains(&entry.spiffe_path) {
+            self.count += 1;
+            self.automatic += usize::from(entry.is_automatic());
+        }
         if let Some(path) = department.guarded_path(entry) {
             self.guarded.insert(entry.id.to_string(), path.to_owned());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::Selector;
+
+    #[test]
+    fn written_entry_count_leaves_out_the_names_of_hosts() {
+        let host = "/spire/agent/join_token/a";
+        let written = Entry {
+            parent_path: host.into(),
+            spiffe_path: "/shop/web".into(),
+            ..Entry::default()
+        };
+        let name = Entry {
+            selectors: vec![Selector {
+                kind: "spiffe_id".into(),
+                value: format!("spiffe://example.org{host}"),
+            }]
+            .into(),
+            ..written.clone()
+        };
+        let shop = Department {
+            prefix: "/shop".into(),
+            ..Department::default()
+        };
+        let mut departments = Departments::default();
+        departments.set(
+            "shop".into(),
+            Some(shop),
+            [&Arc::new(name.clone())].into_iter(),
+        );
+        let counts = |of: &Departments| (of.entry_count("/shop"), of.written_entry_count("/shop"));
+        departments.add_entry(&written);
+        assert_eq!(counts(&departments), (Some(2), Some(1)));
+        departments.remove_entry(&name);
+        assert_eq!(counts(&departments), (Some(1), Some(1)));
     }
 }

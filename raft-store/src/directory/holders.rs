@@ -53,6 +53,16 @@ impl Directory {
         holders
     }
 
+    /// Whether anybody may hold one of an authority's SVIDs at this Unix second. It reads no agents.
+    pub fn may_have_holders(&self, authority: &Authority, now: i64) -> bool {
+        let (kind, id) = (authority.kind(), &authority.id);
+        let unknown = self.unknown_holders(authority, now);
+        unknown.unnamed
+            || unknown.count > 0
+            || !self.ledger.signed_for_agents(kind, id, now).is_empty()
+            || self.holders_after(kind, id, "", now).next().is_some()
+    }
+
     /// Paths of downstream servers whose clusters may still need a CA certificate that the
     /// authority signed, each with its expiry.
     fn servers_below(
@@ -131,5 +141,21 @@ mod tests {
         assert_eq!(directory.holders_after(X509, "b", "", 0).count(), 0);
         let jwt = directory.holders_after(AuthorityKind::Jwt, "a", "", 0);
         assert_eq!(jwt.count(), 0);
+    }
+
+    #[test]
+    fn may_have_holders_ends_with_the_last_svid() {
+        let authority = Authority {
+            id: "a".into(),
+            kind: X509.into(),
+            sequence: 1,
+            ..Authority::default()
+        };
+        for path in [Holder::AGENTS, "/minted"] {
+            let mut directory = Directory::default();
+            noted(&mut directory, path, 50);
+            assert!(directory.may_have_holders(&authority, 49), "{path}");
+            assert!(!directory.may_have_holders(&authority, 51), "{path}");
+        }
     }
 }

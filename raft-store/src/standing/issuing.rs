@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::check_agent;
 use crate::Directory;
 use crate::command::{Breach, Rule};
+use crate::directory::Authorization;
 use crate::model::{Department, Entry};
 
 /// Proof that a credential may be issued. Only this module creates it.
@@ -81,11 +82,11 @@ pub fn may_issue_entry(directory: &Directory, entry: &Entry) -> Result<Issuable,
 /// The same for an entry that an agent has requested. `None` also if the agent is stopped, is not authorized for the
 /// entry, or if the stored entry differs from `entry`.
 pub fn may_issue_to_agent(
-    directory: &Directory,
-    agent_path: &str,
+    authorization: &mut Authorization<'_>,
     entry: &Arc<Entry>,
 ) -> Option<Issuable> {
-    let agent = directory.agent(agent_path)?;
+    let directory = authorization.directory();
+    let agent = directory.agent(authorization.agent_path())?;
     check_agent(agent).ok()?;
     if entry.downstream
         && agent
@@ -96,7 +97,7 @@ pub fn may_issue_to_agent(
         return None;
     }
     // An entry may have been deleted and created again with the same ID for something else.
-    let stored = directory.authorized_entry(agent_path, &entry.id)?;
+    let stored = authorization.entry(&entry.id)?;
     let is_same = Arc::ptr_eq(&stored, entry) || stored == *entry;
     may_issue_entry(directory, entry).ok().filter(|_| is_same)
 }

@@ -90,7 +90,7 @@ impl Txn<'_> {
     /// Replaces the estate.
     pub fn put_estate(&mut self, estate: &Estate) {
         self.put(Table::Estate, ESTATE_KEY, estate);
-        self.changed(ChangeKind::DepartmentsChanged);
+        self.changed(ChangeKind::EstateChanged);
     }
 
     /// Inserts or replaces the health of a downstream cluster.

@@ -3,6 +3,7 @@
 use chancery_audit::LogName;
 use chancery_identity::id::SpiffeId;
 use chancery_raft_store::Directory;
+use chancery_raft_store::directory::Authorization;
 use chancery_raft_store::model;
 use chancery_raft_store::standing::{self, Issuable};
 use futures::future::BoxFuture;
@@ -111,9 +112,12 @@ impl Signing<'_> {
         let mut credentials = Vec::with_capacity(signed.len());
         let mut changed = Vec::new();
         let of_workloads = agent.map(|agent| (signer.state.local(), agent));
+        let mut authorization = of_workloads
+            .as_ref()
+            .map(|(directory, agent)| directory.authorization(agent.path()));
         for one in signed {
-            let approval = match &of_workloads {
-                Some((directory, agent)) => approve_workload(directory, agent, &one.basis),
+            let approval = match &mut authorization {
+                Some(authorization) => approve_workload(authorization, &one.basis),
                 None => of_call,
             };
             if let Some(approval) = approval {
@@ -123,6 +127,7 @@ impl Signing<'_> {
                 changed.push(one);
             }
         }
+        drop(authorization);
         drop(of_workloads);
         self.withhold(&changed, &changed_while_signing());
         if let Some(call) = self.call.take() {
@@ -212,11 +217,11 @@ fn are_of_downstream_servers(directory: &Directory, signed: &[Signed]) -> bool {
 }
 
 /// `None` if the agent, the entry or its department changed while the SVID was signed.
-fn approve_workload(directory: &Directory, agent: &SpiffeId, basis: &Basis) -> Option<Approval> {
+fn approve_workload(authorization: &mut Authorization<'_>, basis: &Basis) -> Option<Approval> {
     let Basis::Entry(entry) = basis else {
         return None;
     };
-    standing::may_issue_to_agent(directory, agent.path(), entry).map(Approval::Standing)
+    standing::may_issue_to_agent(authorization, entry).map(Approval::Standing)
 }
 
 /// No typed reason, on which an agent would drop its identity: that needs a barrier.
@@ -259,7 +264,8 @@ mod tests {
             ] {
                 directory.absorb_row(&key, row.as_deref()).unwrap();
             }
-            approve_workload(&directory, &agent, &Basis::Entry(Arc::clone(&mine))).is_some()
+            let mut authorization = directory.authorization(agent.path());
+            approve_workload(&mut authorization, &Basis::Entry(Arc::clone(&mine))).is_some()
         };
         assert!(check(Some("1"), Some(&mine)));
         let other = Entry {

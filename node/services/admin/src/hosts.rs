@@ -59,19 +59,14 @@ impl Hosts for HostsService {
         let sight = sight(&self.state, &request)?;
         let freshness = self.state.linearizable().await;
         let directory = self.state.local();
-        let (hosts, entries) = match sight.is_whole() {
-            true => (directory.host_count(), directory.written_entry_count()),
-            false => (
-                directory
-                    .agents_after(0)
-                    .filter(|agent| !agent.is_server() && sight.has_agent(&directory, agent))
-                    .count(),
-                directory
-                    .entries_after(0)
-                    .filter(|entry| !entry.is_automatic() && sight.has_path(&entry.spiffe_path))
-                    .count(),
-            ),
+        let hosts = match sight.is_whole() {
+            true => directory.host_count(),
+            false => directory
+                .agents_after(0)
+                .filter(|agent| !agent.is_server() && sight.has_agent(&directory, agent))
+                .count(),
         };
+        let entries = sight.written_entry_count(&directory);
         let counts = api::CountHostsResponse {
             hosts: hosts as u64,
             entries: entries as u64,

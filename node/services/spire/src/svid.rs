@@ -33,7 +33,7 @@ use chancery_issuance::authority::Issuer;
 use chancery_issuance::authority::{IssueFailed, SignedToken, X509Svid};
 use chancery_issuance::signing::Holder;
 use chancery_issuance::signing::SvidSigner;
-use chancery_raft_store::Directory;
+use chancery_raft_store::directory::Authorization;
 use chancery_raft_store::model::{AuthorityKind, Entry};
 use tonic::{Code, Request, Response, Status};
 
@@ -156,7 +156,7 @@ impl Svid for SvidService {
         request: Request<api::NewDownstreamX509caRequest>,
     ) -> Result<Response<api::NewDownstreamX509caResponse>, Status> {
         allowance(&self.limits, &request)?.take(1).await?;
-        let cluster_id = cluster_of(request.metadata())?;
+        let cluster_id = cluster_of(&self.state.local(), request.metadata())?;
         let permit = permit(&request)?;
         let answer = downstream::sign(self, permit, cluster_id, request.get_ref()).await?;
         Ok(Response::new(answer))
@@ -180,8 +180,9 @@ impl SvidService {
         let look_up = || {
             let now = self.state.cluster_time().unix_seconds();
             let directory = self.state.local();
+            let mut authorization = directory.authorization(agent.path());
             ids.iter()
-                .map(|id| look_up_entry(&directory, agent, id, now))
+                .map(|id| look_up_entry(&mut authorization, id, now))
                 .collect::<Vec<_>>()
         };
         let local = look_up();
@@ -250,12 +251,12 @@ enum Lookup {
 }
 
 /// An entry that has expired at `now` (Unix seconds) counts as missing: a newer state may extend it.
-fn look_up_entry(directory: &Directory, agent: &SpiffeId, id: &str, now: i64) -> Lookup {
+fn look_up_entry(authorization: &mut Authorization<'_>, id: &str, now: i64) -> Lookup {
     if EntryId::parse(id).is_err() {
         return Lookup::Invalid;
     }
-    directory
-        .authorized_entry(agent.path(), id)
+    authorization
+        .entry(id)
         .filter(|entry| !entry.has_expired(now))
         .map_or(Lookup::Missing, Lookup::Authorized)
 }

@@ -169,6 +169,7 @@ fn is_of_estate(change: &Change) -> bool {
     matches!(
         change.kind,
         ChangeKind::DepartmentsChanged
+            | ChangeKind::EstateChanged
             | ChangeKind::FederatedBundleSet(_)
             | ChangeKind::FederatedBundleRemoved(_)
     )

@@ -536,7 +536,9 @@ fn as_agent(cluster: &mut Cluster, held: &Credential) -> Vec<Result<Credential, 
     };
     results.push(cluster.write(Command::RenewAgent(renewal)).map(|()| new));
     for entry in cluster.directory.served_entries(&held.name) {
-        if standing::may_issue_to_agent(&cluster.directory, &held.name, &entry).is_some() {
+        if standing::may_issue_to_agent(&mut cluster.directory.authorization(&held.name), &entry)
+            .is_some()
+        {
             results.push(Ok(credential(
                 cluster,
                 Kind::Svid,

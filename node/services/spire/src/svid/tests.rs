@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use chancery_raft_store::Directory;
 use chancery_raft_store::model::Agent;
 use chancery_raft_store::view::Table;
 
@@ -63,7 +64,7 @@ fn look_up_entry_after_its_expiry_is_missing() {
         ..Entry::clone(&entry("job", agent().path()))
     };
     let directory = directory(Some("1"), &[Arc::new(entry)]);
-    let look = |now| look_up_entry(&directory, &agent(), "job", now);
+    let look = |now| look_up_entry(&mut directory.authorization(agent().path()), "job", now);
     assert!(matches!(look(100), Lookup::Authorized(_)));
     assert!(matches!(look(101), Lookup::Missing));
 }
@@ -73,7 +74,7 @@ fn look_up_entry_of_another_agent_is_missing() {
     let mine = entry("mine", agent().path());
     let other = entry("other", "/spire/agent/b");
     let directory = directory(Some("1"), &[mine, other]);
-    let look = |id: &str| look_up_entry(&directory, &agent(), id, 0);
+    let look = |id: &str| look_up_entry(&mut directory.authorization(agent().path()), id, 0);
     assert!(matches!(look("mine"), Lookup::Authorized(e) if e.id == "mine"));
     assert!(matches!(look("other"), Lookup::Missing));
     assert!(matches!(look("nobody"), Lookup::Missing));

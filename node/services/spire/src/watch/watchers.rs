@@ -190,25 +190,21 @@ impl Watches {
 
     /// Wakes the streams of the agents that these changes affect.
     fn wake(&self, changes: &FeedChanges) {
+        let notify = |watcher: &Arc<Watcher>| watcher.changed.notify_one();
+        if changes.for_all {
+            return self.streams().values().flatten().for_each(notify);
+        }
         let directory = self.state.local();
-        let owners = changes.entry_owners(&directory);
+        let owners = changes.entry_owners(&directory).agents(&directory);
+        let paths = owners
+            .iter()
+            .map(|agent| &agent.path)
+            .chain(&changes.agents);
         let streams = self.streams();
-        // Otherwise each attestation would cost more with every agent that is connected.
-        if let Some(parents) = owners.paths().filter(|_| !changes.for_all) {
-            let paths = parents.union(&changes.agents);
-            for watcher in paths.filter_map(|path| streams.get(path)).flatten() {
-                watcher.changed.notify_one();
-            }
-            return;
-        }
-        for (path, watchers) in streams.iter() {
-            if changes.for_all || changes.agents.contains(path) || owners.include(&directory, path)
-            {
-                for watcher in watchers {
-                    watcher.changed.notify_one();
-                }
-            }
-        }
+        paths
+            .filter_map(|path| streams.get(path))
+            .flatten()
+            .for_each(notify);
     }
 
     /// Waits, at most for `limit`, until the agents that watch this node and are authorized for one
@@ -231,11 +227,9 @@ impl Watches {
             let named = paths.flat_map(|path| directory.entries_named(path));
             let owners = EntryOwners::of(&directory, entries.chain(named).cloned());
             let streams = self.streams();
-            let affected = streams
-                .iter()
-                .filter(|(path, _)| owners.include(&directory, path));
+            let affected = owners.agents(&directory).into_iter();
             // An agent reads its newest stream.
-            let last = affected.filter_map(|(_, watchers)| watchers.last());
+            let last = affected.filter_map(|agent| streams.get(&agent.path)?.last());
             let progress = |watcher: &Arc<Watcher>| {
                 // `index` may be later than the last change for this agent; the stream has to
                 // evaluate the state again to reach it.
@@ -318,7 +312,7 @@ impl FeedChanges {
                 self.administrators.insert(path);
             }
             ChangeKind::BundleChanged
-            | ChangeKind::DepartmentsChanged
+            | ChangeKind::EstateChanged
             | ChangeKind::LocksChanged
             | ChangeKind::SwarmCreated
             | ChangeKind::FederatedBundleSet(_)
@@ -331,6 +325,7 @@ impl FeedChanges {
             | ChangeKind::RotationChanged => self.has_authorities = true,
             ChangeKind::IssuanceModeSet
             | ChangeKind::AuthorityScopeSet
+            | ChangeKind::DepartmentsChanged
             | ChangeKind::IntentChanged(_)
             | ChangeKind::DownstreamCaSet(_)
             | ChangeKind::RelationshipSet(_)
@@ -366,5 +361,27 @@ impl FeedChanges {
             .into_iter()
             .flat_map(|path| directory.entries_named(path));
         EntryOwners::of(directory, changed.chain(same_id).cloned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chancery_raft_store::FeedIndex;
+
+    use super::*;
+
+    #[test]
+    fn add_change_of_a_department_wakes_no_stream_unless_the_estate_changes() {
+        let wakes = |kind| {
+            let at = FeedIndex {
+                log_index: 1,
+                item: 0,
+            };
+            let mut changes = FeedChanges::default();
+            changes.add(Change { at, kind });
+            changes.is_any()
+        };
+        assert!(!wakes(ChangeKind::DepartmentsChanged));
+        assert!(wakes(ChangeKind::EstateChanged));
     }
 }
