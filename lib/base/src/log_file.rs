@@ -6,6 +6,9 @@
 //! A thread that logs a line waits until it is written, but for 100 ms at most. Then that line and later ones
 //! wait in memory for the log's own thread. So a reader or a disk that hangs does not stop the process.
 //! A write to a regular file has no time limit, so only the log's own thread writes to one.
+//!
+//! Waking that thread and waiting for it costs more than the write. So frequent lines can be
+//! [deferred](LogFile::defer_lines), and then share one write.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -27,6 +30,9 @@ const MODE: u32 = 0o640;
 const IDLE_LIMIT: Duration = Duration::from_secs(60);
 /// How long a thread waits for a reader or a disk.
 const WRITE_LIMIT: Duration = Duration::from_millis(100);
+/// Deferred lines are written after this time, or once they have this many bytes.
+const DEFER_LIMIT: Duration = Duration::from_millis(100);
+const DEFERRED_BYTES_MAX: usize = 256 << 10;
 /// A pipe that is ready takes this many bytes without blocking (`PIPE_BUF`).
 const PIECE_BYTES: usize = 4_096;
 /// Bytes that may wait in memory. Further lines are lost.
@@ -56,6 +62,8 @@ struct State {
     backlog: Option<Backlog>,
     /// Bytes that have left the backlog so far.
     backlog_done: usize,
+    /// Lines that follow the backlog. No write has been tried for them yet.
+    deferred: Vec<u8>,
     /// Whether the log's own thread runs.
     has_thread: bool,
     /// Why the last write failed.
@@ -98,6 +106,7 @@ impl LogFile {
                 output: Output::new(file),
                 backlog: None,
                 backlog_done: 0,
+                deferred: Vec::new(),
                 has_thread: false,
                 error: None,
                 lost: 0,
@@ -133,11 +142,35 @@ impl LogFile {
     pub fn write_lines(&self, lines: &[u8]) {
         let mut state = self.state();
         state.remember(lines);
-        let is_regular = state.output.is_regular;
+        self.write_after_deferred(state, lines);
+    }
+
+    /// Writes whole lines within 100 ms, or before the next lines that are not deferred. They are lost if the process
+    /// is killed before that.
+    pub fn defer_lines(&self, lines: &[u8]) {
+        let mut state = self.state();
+        state.remember(lines);
+        let fits = state.deferred.len() + lines.len() <= DEFERRED_BYTES_MAX;
+        if !fits || self.start_thread(&mut state).is_err() {
+            return self.write_after_deferred(state, lines);
+        }
+        if state.deferred.is_empty() {
+            self.0.backlog_begun.notify_one();
+        }
+        state.deferred.extend_from_slice(lines);
+    }
+
+    fn write_after_deferred(&self, mut state: MutexGuard<'_, State>, lines: &[u8]) {
+        let mut deferred = std::mem::take(&mut state.deferred);
         let mut rest = lines;
+        if !deferred.is_empty() {
+            deferred.extend_from_slice(lines);
+            rest = &deferred;
+        }
+        let is_regular = state.output.is_regular;
         if !is_regular && state.backlog.is_none() {
-            let written = state.output.write_within(lines, WRITE_LIMIT);
-            rest = &lines[state.note(lines, written)..];
+            let written = state.output.write_within(rest, WRITE_LIMIT);
+            rest = &rest[state.note(rest, written)..];
         }
         if rest.is_empty() {
             return;
@@ -146,18 +179,13 @@ impl LogFile {
             state.note(rest, Err(error));
             return;
         }
-        let backlog = state.backlog.get_or_insert_with(|| {
+        if state.backlog.is_none() {
             self.0.backlog_begun.notify_one();
-            Backlog {
-                bytes: VecDeque::new(),
-                age: Stopwatch::start(),
-            }
-        });
-        let waiting = backlog.bytes.len() + rest.len();
-        if waiting > BACKLOG_BYTES_MAX {
-            return state.lose(rest);
         }
-        backlog.bytes.extend(rest);
+        let Some(backlog) = state.add_to_backlog(rest) else {
+            return;
+        };
+        let waiting = backlog.bytes.len();
         let limit = WRITE_LIMIT.saturating_sub(backlog.age.elapsed());
         if is_regular {
             let before = state.backlog_done;
@@ -207,6 +235,11 @@ impl LogFile {
 
     /// Waits briefly until no line waits in memory. Call it before the process ends.
     pub fn finish(&self) {
+        let state = self.state();
+        match state.deferred.is_empty() {
+            true => drop(state),
+            false => self.write_after_deferred(state, &[]),
+        }
         let waits = |state: &mut State| state.backlog.is_some();
         let written = &self.0.backlog_written;
         drop(written.wait_timeout_while(self.state(), 3 * WRITE_LIMIT, waits));
@@ -224,13 +257,23 @@ impl LogFile {
 
     /// Waits for a backlog, and writes a piece of it. Returns whether the thread continues.
     fn write_backlog(&self) -> bool {
-        let is_idle = |state: &mut State| state.backlog.is_none();
+        let is_idle = |state: &mut State| state.backlog.is_none() && state.deferred.is_empty();
         let begun = &self.0.backlog_begun;
         let waited = begun.wait_timeout_while(self.state(), IDLE_LIMIT, is_idle);
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        let Some(backlog) = &state.backlog else {
+        if is_idle(&mut state) {
             state.has_thread = false;
             return false;
+        }
+        let waited = begun.wait_timeout_while(state, DEFER_LIMIT, |state| state.backlog.is_none());
+        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let deferred = std::mem::take(&mut state.deferred);
+        if !deferred.is_empty() {
+            state.add_to_backlog(&deferred);
+        }
+        // Another thread may have written the deferred lines to a pipe.
+        let Some(backlog) = &state.backlog else {
+            return true;
         };
         let is_regular = state.output.is_regular;
         let size = if is_regular { usize::MAX } else { PIECE_BYTES };
@@ -282,6 +325,24 @@ impl State {
             self.lose(bytes);
             bytes.len()
         })
+    }
+
+    /// `None` if the lines do not fit, and are lost.
+    fn add_to_backlog(&mut self, lines: &[u8]) -> Option<&Backlog> {
+        let waiting = self
+            .backlog
+            .as_ref()
+            .map_or(0, |backlog| backlog.bytes.len());
+        if waiting + lines.len() > BACKLOG_BYTES_MAX {
+            self.lose(lines);
+            return None;
+        }
+        let backlog = self.backlog.get_or_insert_with(|| Backlog {
+            bytes: VecDeque::new(),
+            age: Stopwatch::start(),
+        });
+        backlog.bytes.extend(lines);
+        Some(backlog)
     }
 
     fn remember(&mut self, lines: &[u8]) {
@@ -473,5 +534,35 @@ mod tests {
         let problem = log.problem().unwrap();
         assert!(problem.contains("/dev/full: No space left"), "{problem}");
         assert!(problem.ends_with("2 lines are lost"), "{problem}");
+    }
+
+    #[test]
+    fn defer_lines_reach_the_reader_in_order_without_a_later_line() {
+        let (reader, writer) = io::pipe().unwrap();
+        let log = LogFile::new(None, OwnedFd::from(writer).into());
+        log.defer_lines(b"one\n");
+        log.write_lines(b"two\n");
+        log.defer_lines(b"three\n");
+        let lines = io::BufReader::new(reader).lines().take(3);
+        let lines = Vec::from_iter(lines.map(Result::unwrap));
+        assert_eq!(lines, ["one", "two", "three"]);
+    }
+
+    #[test]
+    fn defer_lines_wait_in_bounded_memory_and_are_written_at_the_end() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let log = LogFile::open(&path).unwrap();
+        let lines = Vec::from_iter((0..1_000).map(|number| format!("{number:0999}\n")));
+        for line in &lines {
+            log.defer_lines(line.as_bytes());
+            assert!(log.state().deferred.len() <= DEFERRED_BYTES_MAX);
+        }
+        log.finish();
+        assert!(log.state().deferred.is_empty());
+        while log.state().backlog.is_some() {
+            log.finish();
+        }
+        assert!(read(&path) == lines.concat());
     }
 }

@@ -1,5 +1,5 @@
 //! Writes the lines of the log to standard error or to a file. Each line is written at once, or
-//! several lines in one write ([`together`]).
+//! several lines in one write ([`together`]), or with those of other calls ([`deferred`]).
 
 use std::cell::RefCell;
 use std::io::{self, Write};
@@ -45,10 +45,10 @@ thread_local! {
 }
 
 /// The lines of a call of [`together`]. They are written when it is dropped.
-#[derive(Default)]
 struct Buffer {
     lines: Vec<u8>,
     sink: Option<Sink>,
+    is_deferred: bool,
 }
 
 impl Buffer {
@@ -64,7 +64,10 @@ impl Buffer {
         if let Some(sink) = &self.sink
             && !self.lines.is_empty()
         {
-            sink.0.write_lines(&self.lines);
+            match self.is_deferred {
+                true => sink.0.defer_lines(&self.lines),
+                false => sink.0.write_lines(&self.lines),
+            }
             self.lines.clear();
         }
     }
@@ -79,6 +82,15 @@ impl Drop for Buffer {
 /// Writes all lines that `work` logs on this thread in one system call. They are written when this
 /// returns, or when the outer call returns if calls are nested.
 pub fn together<T>(work: impl FnOnce() -> T) -> T {
+    buffered(false, work)
+}
+
+/// The same, but it does not wait for the write, which follows within 100 ms. See [`LogFile::defer_lines`].
+pub fn deferred<T>(work: impl FnOnce() -> T) -> T {
+    buffered(true, work)
+}
+
+fn buffered<T>(is_deferred: bool, work: impl FnOnce() -> T) -> T {
     /// Writes the lines also if `work` panics.
     struct WriteOnDrop;
     impl Drop for WriteOnDrop {
@@ -89,7 +101,11 @@ pub fn together<T>(work: impl FnOnce() -> T) -> T {
     if BUFFER.with_borrow(Option::is_some) {
         return work();
     }
-    BUFFER.set(Some(Buffer::default()));
+    BUFFER.set(Some(Buffer {
+        lines: Vec::new(),
+        sink: None,
+        is_deferred,
+    }));
     let _write = WriteOnDrop;
     work()
 }

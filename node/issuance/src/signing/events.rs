@@ -18,10 +18,11 @@ macro_rules! copy {
     };
 }
 
-/// One event for each credential. The copies are logged in one write.
+/// One event for each credential. The copies are logged in one write. For the SVIDs of entries, which are by far the
+/// most, the call does not wait for that write: it waits for the audit log.
 pub(super) fn issued(actor: &Actor, job: Option<&Job>, signed: &[Signed]) -> Events {
     let mut events = Events::default();
-    chancery_telemetry::together(|| {
+    let add_all = || {
         for one in signed {
             let (name, facts) = (one.event_name(), one.facts());
             let mut event = events.add(name);
@@ -56,7 +57,14 @@ pub(super) fn issued(actor: &Actor, job: Option<&Job>, signed: &[Signed]) -> Eve
                 (basis, Credential::Token(token)) => log_token(name, actor, basis, token),
             }
         }
-    });
+    };
+    match signed
+        .iter()
+        .all(|one| matches!(one.basis, Basis::Entry(_)))
+    {
+        true => chancery_telemetry::deferred(add_all),
+        false => chancery_telemetry::together(add_all),
+    }
     events
 }
 
