@@ -4,7 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chancery_api::chancery::audit::v1 as api;
+use chancery_audit_log::write::Log;
 use chancery_audit_log::{Checkpoint, LogName, PublicKey};
+use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::audit::{AUDIT_CHECKPOINTS_FAILING, AUDIT_CHECKPOINTS_REFUSED};
 use chancery_raft_store::command::RecordCheckpoints;
@@ -13,7 +15,7 @@ use chancery_raft_store::{Command, Directory};
 use tokio::time::Instant;
 
 use crate::upkeep::{CHECKPOINT_INTERVAL, FIRST_LOOK_INTERVAL};
-use crate::{Audit, watchdog};
+use crate::{Audit, Inner, watchdog};
 
 /// How often the task looks for new checkpoints.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,7 +25,7 @@ const DELAY_MAX: Duration = Duration::from_secs(60);
 /// Proposes this node's checkpoints when they have changed, at most every 10 s, and reports a disk that
 /// hangs. Never returns.
 pub async fn publish_checkpoints(audit: Audit, state: StateHandle) {
-    // Separate loops, because reading a checkpoint waits for a write that hangs.
+    // Separate loops, because a proposal can wait for seconds.
     tokio::join!(watchdog::run(&audit.inner), publish(&audit, &state));
 }
 
@@ -31,12 +33,16 @@ async fn publish(audit: &Audit, state: &StateHandle) {
     let node_id = state.consensus().me();
     let started = Instant::now();
     let (mut next, mut failing_since) = (started, None);
+    let mut signed = audit.inner.signed.subscribe();
     loop {
         let pause = match next == started && started.elapsed() < CHECKPOINT_INTERVAL {
             true => FIRST_LOOK_INTERVAL,
             false => LOOK_INTERVAL,
         };
-        tokio::time::sleep(pause).await;
+        tokio::select! {
+            () = environment::next_tick(pause) => {}
+            _ = signed.changed(), if Instant::now() >= next => {}
+        }
         let (settled_time, recorded) = {
             let directory = state.local();
             let member = directory.member(node_id).cloned();
@@ -46,10 +52,7 @@ async fn publish(audit: &Audit, state: &StateHandle) {
             .inner
             .settled_time
             .store(settled_time.unix_seconds(), Ordering::Relaxed);
-        // A log's lock is held while the disk hangs.
-        let reader = audit.clone();
-        let checkpoints = tokio::task::spawn_blocking(move || reader.checkpoints());
-        let checkpoints = checkpoints.await.unwrap_or_default();
+        let checkpoints = audit.checkpoints();
         let is_new = recorded.is_some_and(|member| {
             let mut own = checkpoints.iter();
             own.any(|checkpoint| !member.audit_checkpoints.contains(checkpoint))
@@ -91,16 +94,34 @@ impl Audit {
         let Some(files) = self.inner.files.get() else {
             return Vec::new();
         };
-        let logs = LogName::ALL.into_iter().zip(&files.logs);
+        let logs = LogName::ALL
+            .into_iter()
+            .zip(self.inner.signed.borrow().clone());
         let published = logs.filter(|(name, _)| *name != LogName::Checkpoints);
         let record = |checkpoint: Checkpoint| AuditCheckpoint {
             note: checkpoint.to_string(),
             key: files.key.to_string(),
         };
         published
-            .filter_map(|(_, log)| log.checkpoint())
+            .filter_map(|(_, checkpoint)| checkpoint)
             .map(record)
             .collect()
+    }
+}
+
+impl Inner {
+    /// Call it after a log may have been signed. It blocks while a write to that log hangs.
+    pub(crate) fn note_checkpoint(&self, name: LogName, log: &Log) {
+        let end = |signed: &Checkpoint| (signed.origin.segment, signed.size);
+        let latest = log.checkpoint();
+        self.signed.send_if_modified(|signed| {
+            // Two threads sign the admin log.
+            let is_newer = latest.as_ref().map(end) > signed[name as usize].as_ref().map(end);
+            if is_newer {
+                signed[name as usize] = latest;
+            }
+            is_newer
+        });
     }
 }
 

@@ -29,6 +29,7 @@ mod changes;
 mod checkpoints;
 mod copies;
 pub mod events;
+mod gather;
 mod outages;
 mod protected;
 mod reader;
@@ -55,15 +56,17 @@ use std::time::Duration;
 use chancery_audit_log::redact;
 pub use chancery_audit_log::redact::text as redact;
 use chancery_audit_log::write::{Log, Retention};
+use chancery_audit_log::{Checkpoint, PublicKey, SigningKey, Timestamp, Writer};
 pub use chancery_audit_log::{Event, Events, LogName, fingerprint};
-use chancery_audit_log::{PublicKey, SigningKey, Timestamp, Writer};
 use chancery_base::environment::{self, Stopwatch};
 use chancery_base::lock;
+use tokio::sync::watch;
 use tonic::Status;
 
 pub use self::changes::Changes;
 pub use self::checkpoints::{checkpoints_to_keep, of_downstream, of_members, publish_checkpoints};
-pub use self::copies::{CopiesService, keep_copies};
+pub use self::copies::{CopiesService, RESTORED_LOGS, copy_restored_logs, keep_copies};
+use self::gather::Gathered;
 use self::outages::Outages;
 pub use self::reader::{PeerService, Reader};
 pub use self::refusals::Refusal;
@@ -87,6 +90,9 @@ pub struct Audit {
 struct Inner {
     settings: Settings,
     queue: Queue,
+    gathered: Mutex<Gathered>,
+    /// The latest checkpoints, in the order of [`LogName::ALL`]. Reading them from a log would wait for its disk.
+    signed: watch::Sender<[Option<Checkpoint>; 4]>,
     /// Set by [`Audit::start`].
     files: OnceLock<Files>,
     outages: Mutex<Outages>,
@@ -115,6 +121,8 @@ impl Audit {
             space: Space::new(&settings),
             settings,
             queue: Queue::new(),
+            gathered: Mutex::default(),
+            signed: watch::Sender::default(),
             files: OnceLock::new(),
             outages: Mutex::default(),
             refusals: Mutex::default(),
@@ -255,10 +263,11 @@ impl Inner {
         let (mut job, done) = Job::awaited(log, events);
         job.is_kept = is_required;
         let was_hanging = lock(&self.outages).is_hanging;
-        self.submit(job)?;
         if was_hanging {
+            self.submit(job)?;
             return Err(outages::HANGS.to_owned());
         }
+        self.submit_with_others(job).await;
         let Ok(written) = tokio::time::timeout(WRITE_LIMIT, done).await else {
             self.outages(|outages| outages.is_hanging = true);
             return Err(outages::HANGS.to_owned());

@@ -154,8 +154,12 @@ impl Reader {
             Some(writer) => copies::piece(directory, &writer, log, wanted),
             None => archive::piece(directory, log, wanted),
         };
+        // Before the files are read, so that the piece has all that the digest stands for.
+        let notes = self.audit().checkpoints().into_iter().map(|one| one.note);
+        let checkpoints_digest = crate::fingerprint(String::from_iter(notes).as_bytes());
         let piece = self.scan(&format!("the {log} log"), read).await?;
         let end = api::Piece {
+            checkpoints_digest: checkpoints_digest.into_bytes(),
             cannot_keep_copies: self.cannot_keep_copies.load(Ordering::Relaxed),
             ..api::Piece::default()
         };
@@ -172,7 +176,7 @@ impl Reader {
                 }),
                 size: piece.size,
                 is_newest: piece.is_newest,
-                cannot_keep_copies: end.cannot_keep_copies,
+                ..end.clone()
             })
             .unwrap_or(end))
     }

@@ -22,7 +22,9 @@ pub async fn sign_changes(changes: Changes) {
         let audit = changes.audit().clone();
         let sign = move || {
             let log = &audit.inner.logs()?[LogName::Admin as usize];
-            audit.inner.space.flush(log, Log::sign).ok()
+            audit.inner.space.flush(log, Log::sign).ok()?;
+            audit.inner.note_checkpoint(LogName::Admin, log);
+            Some(())
         };
         // The `upkeep` thread tries again, and reports a failure. The change is in force anyway.
         let _ = tokio::task::spawn_blocking(sign).await;

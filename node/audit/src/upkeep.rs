@@ -72,6 +72,7 @@ fn run(audit: &Audit) {
                 true => inner.space.flush(log, Log::sign),
                 false => inner.space.flush(log, Log::sync),
             };
+            inner.note_checkpoint(name, log);
             if let (LogName::Issuance, Err(error)) = (name, &synced) {
                 unsynced = Some(format!("cannot sync or sign events: {error}"));
             }
@@ -121,6 +122,7 @@ fn retain(inner: &Inner, name: LogName, log: &Log, is_due: bool) -> io::Result<(
     if is_due || !matches!(rotated, Ok(false)) {
         let bytes = log.retain(now(), inner.trusted_now())?;
         chancery_telemetry::audit_bytes(name.as_str(), bytes);
+        chancery_telemetry::activity::set_audit_room(name.as_str(), log.retention().room(bytes));
         if let Some(begins) = log.take_cut() {
             let cause = format!(
                 "the {name} log has reached audit.{name}.max_size_mib ({} MiB), and now begins at {begins}",

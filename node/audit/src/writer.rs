@@ -61,6 +61,18 @@ impl Job {
         (job, result)
     }
 
+    /// The same events and results in as few jobs as possible.
+    pub(crate) fn merged(jobs: Vec<Self>) -> Vec<Self> {
+        let mut waiting = jobs.into_iter().map(Message::Write);
+        let mut merged = Vec::new();
+        let mut next = waiting.next();
+        while let Some(Message::Write(mut job)) = next {
+            next = job.merge(&mut waiting);
+            merged.push(job);
+        }
+        merged
+    }
+
     /// Takes over the waiting jobs that can share its write. Returns the first other message.
     fn merge(&mut self, waiting: impl Iterator<Item = Message>) -> Option<Message> {
         for message in waiting {
@@ -210,7 +222,7 @@ impl Inner {
         }
         let recorded = outage.as_ref().map(Outage::event).unwrap_or_default();
         let bytes = [&recorded, events].map(|e| e.bytes() as u64 + e.len() as u64 * EVENT_OVERHEAD);
-        let free = self.space.free();
+        let free = self.space.free_for_events();
         let _loan = self.space.admit(name, bytes.iter().sum(), free)?;
         if let Some(outage) = outage {
             log.append(now(), &recorded)?;

@@ -1,6 +1,6 @@
 //! The thread that keeps this node's copies of other nodes' logs.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,12 +56,14 @@ pub async fn keep_copies(reader: Reader) {
             reader: Arc::downgrade(&reader),
             runtime: Handle::current(),
             cannot_keep_copies: Cell::new(false),
+            first_digest: RefCell::default(),
         },
         cannot_keep_copies: reader.cannot_keep_copies.clone(),
         audit,
         ring: Ring::default(),
         followed: Vec::new(),
         silent: BTreeMap::new(),
+        complete: BTreeMap::new(),
         took_former: None,
         is_behind: false,
     };
@@ -83,6 +85,8 @@ struct Copier {
     followed: Vec<Writer>,
     /// Those of them that do not answer, and since when.
     silent: BTreeMap<u64, Stopwatch>,
+    /// Those of them whose logs had no new events, with the digest of their checkpoints then.
+    complete: BTreeMap<u64, Vec<u8>>,
     /// Since this node had all copies of former members that it was offered.
     took_former: Option<Stopwatch>,
     /// This pass has left events for the next one.
@@ -104,6 +108,8 @@ struct Members {
     runtime: Handle,
     /// What the last piece said about its sender.
     cannot_keep_copies: Cell<bool>,
+    /// The digest of the sender's checkpoints in the first piece since this was taken.
+    first_digest: RefCell<Option<Vec<u8>>>,
 }
 
 /// A member has not answered. It reports the reason itself, or the cluster reports it as down.
@@ -145,6 +151,8 @@ impl Copier {
         }
         self.silent
             .retain(|node, _| followed.iter().any(|member| member.node == *node));
+        self.complete
+            .retain(|node, _| followed.iter().any(|member| member.node == *node));
         self.followed = followed;
         let has_failed = self.logs.iter().any(|log| log.failed.is_some());
         self.cannot_keep_copies.store(has_failed, Ordering::Relaxed);
@@ -163,14 +171,35 @@ impl Copier {
         if self.silent.contains_key(&member.node) {
             self.members.copies_of(member.node)?;
         }
-        for number in 0..LOGS.len() {
-            self.copy(number, member.node, member)?;
-        }
+        self.copy_logs(member)?;
         if self
             .took_former
             .is_none_or(|since| since.elapsed() >= UPKEEP_INTERVAL)
         {
             self.copy_former_members(member.node)?;
+        }
+        Ok(())
+    }
+
+    /// While a member signs nothing, one request shows that for all its logs. It is for the issuance log, because a
+    /// member that stops waits for that one.
+    fn copy_logs(&mut self, member: &Writer) -> Result<(), Silent> {
+        let node = member.node;
+        self.members.first_digest.take();
+        if let Some(known) = self.complete.remove(&node) {
+            self.copy(LogName::Issuance as usize, node, member)?;
+            if self.members.first_digest.take().as_ref() == Some(&known) {
+                self.complete.insert(node, known);
+                return Ok(());
+            }
+        }
+        let mut is_complete = true;
+        for number in 0..LOGS.len() {
+            is_complete &= self.copy(number, node, member)?;
+        }
+        let digest = self.members.first_digest.take().unwrap_or_default();
+        if is_complete && !digest.is_empty() {
+            self.complete.insert(node, digest);
         }
         Ok(())
     }
@@ -194,8 +223,9 @@ impl Copier {
         Ok(())
     }
 
-    /// Extends the copy of one log of `writer` with what the member `source` has of it.
-    fn copy(&mut self, number: usize, source: u64, writer: &Writer) -> Result<(), Silent> {
+    /// Extends the copy of one log of `writer` with what the member `source` has of it. Returns whether the copy was
+    /// complete before.
+    fn copy(&mut self, number: usize, source: u64, writer: &Writer) -> Result<bool, Silent> {
         let limit = self.retention(LOGS[number]).bytes + OVERSHOOT_BYTES;
         let log = &mut self.logs[number];
         let is_paused = log
@@ -203,7 +233,7 @@ impl Copier {
             .is_some_and(|since| since.elapsed() < RETRY_PAUSE);
         // Retention measures the copies.
         if is_paused || log.retained.is_none() {
-            return Ok(());
+            return Ok(false);
         }
         let room = self.audit.inner.space.room_for_copies();
         let room = room.min(limit.saturating_sub(log.copies.bytes()));
@@ -226,7 +256,7 @@ impl Copier {
             Ok(()) => {
                 self.is_behind |= !is_at_end && copied.events > 0;
                 log.failed = None;
-                return Ok(());
+                return Ok(is_at_end && copied.events == 0);
             }
             Err(error) if error.kind() == SILENT => return Err(Silent),
             Err(error) if error.kind() == ErrorKind::StorageFull => {
@@ -237,7 +267,7 @@ impl Copier {
         log.failed = Some(Stopwatch::start());
         let cause = format!("cannot copy the {name} log of node {node}: {why}");
         AUDIT_COPY_FAILING.note_for(2 * RETRY_PAUSE, name.as_str(), cause);
-        Ok(())
+        Ok(false)
     }
 
     /// Deletes old events if that is due: by time, or because the copies have grown by a sixteenth of their limit.
@@ -318,6 +348,9 @@ impl Members {
             .call(|reader| async move { reader.piece(request).await })
             .map_err(|Silent| SILENT)?;
         self.cannot_keep_copies.set(answer.cannot_keep_copies);
+        self.first_digest
+            .borrow_mut()
+            .get_or_insert(answer.checkpoints_digest);
         let Some(at) = answer.at else {
             return Ok(None);
         };

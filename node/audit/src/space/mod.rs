@@ -21,9 +21,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use chancery_audit_log::write::Log;
 use chancery_audit_log::{LogName, writers};
+use chancery_base::environment::Stopwatch;
 use chancery_cluster::disk::{self, Margin};
 use chancery_conditions::catalogue::audit::{AUDIT_DISK_LOW, AUDIT_RESERVE_MISSING};
 
@@ -44,6 +46,9 @@ const OWN_DISK_LOW: u64 = 512 << 20;
 const GROWTH_MAX: u64 = 32 << 20;
 /// What a write may need beside its data: small files, folders, and the rest of their last blocks.
 const SMALL_FILES: u64 = 64 << 10;
+/// Nobody writes this much within that time.
+const PLENTY: u64 = 1 << 30;
+const MEASURED_WITHIN: Duration = Duration::from_millis(10);
 
 /// The disk of the audit directory.
 pub(crate) struct Space {
@@ -63,6 +68,8 @@ struct State {
     levels: Levels,
     /// The file [`RESERVED`] exists.
     is_marked: bool,
+    /// The free bytes before a recent append.
+    measured: Option<(Stopwatch, u64)>,
 }
 
 /// Amounts of free space, in bytes.
@@ -103,6 +110,7 @@ impl Space {
                 reserve: Reserve::new(settings.directory.join(RESERVE)),
                 levels: Levels::default(),
                 is_marked: false,
+                measured: None,
             }),
             is_used_up: AtomicBool::new(false),
             awaits_reserve: AtomicBool::new(false),
@@ -141,6 +149,22 @@ impl Space {
     /// Free bytes. If they cannot be measured, only a write can tell whether there is room.
     pub(crate) fn free(&self) -> u64 {
         self.measure().map_or(u64::MAX, |disk| disk.free)
+    }
+
+    /// The same for an append. On a disk with plenty of space, the appends of a few milliseconds share a measurement.
+    pub(crate) fn free_for_events(&self) -> u64 {
+        let recent = {
+            let state = lock(&self.state);
+            state.measured.filter(|(since, free)| {
+                since.elapsed() < MEASURED_WITHIN && *free > state.levels.low.saturating_add(PLENTY)
+            })
+        };
+        if let Some((_, free)) = recent {
+            return free;
+        }
+        let measured = (Stopwatch::start(), self.free());
+        lock(&self.state).measured = Some(measured);
+        measured.1
     }
 
     /// Refills the reserve and updates the conditions. Only the process that has locked the directory may call it.
