@@ -28,6 +28,11 @@ pub fn until_next(clock: &dyn Clock, period: Duration) -> Duration {
     period.saturating_sub(Duration::from_nanos(u64::try_from(into).unwrap_or(0)))
 }
 
+/// Sleeps until the next whole multiple of `period` since boot; see [`until_next`].
+pub async fn next_tick(period: Duration) {
+    tokio::time::sleep(until_next(&SystemClock, period)).await;
+}
+
 /// Ticks at whole multiples of `period` since boot; see [`until_next`].
 pub fn ticks(clock: &dyn Clock, period: Duration) -> tokio::time::Interval {
     let first = tokio::time::Instant::now() + until_next(clock, period);

@@ -70,7 +70,7 @@ impl Listener {
         let check = Arc::new(move || checked.restore(&listen_again, &sockets));
         let checks = async move {
             loop {
-                tokio::time::sleep(CHECK_INTERVAL).await;
+                crate::environment::next_tick(CHECK_INTERVAL).await;
                 let check = Arc::clone(&check);
                 // The next check repeats one that has failed.
                 let _ = tokio::task::spawn_blocking(move || check()).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{BufReader, Read};
 
 use aws_lc_rs::digest::{SHA256, digest};
+use chancery_raft_store::directory::Revision;
 use chancery_raft_store::model::{
     Authority, AuthorityKind, AuthorityStatus, BundleAuthority, Lock, Member, Rotations,
 };
@@ -102,11 +103,31 @@ impl Facts {
 
 /// Whether authorities or locks have changed since the backup with this fingerprint. An empty one stands for no backup.
 pub fn is_outdated(of_backup: &str, directory: &Directory) -> bool {
-    let authorities = AuthorityKind::ALL
-        .into_iter()
-        .flat_map(|kind| directory.authorities_of(kind));
-    !of_backup.is_empty()
-        && of_backup != fingerprint(authorities.map(|a| &**a), directory.locks().after(&[]))
+    Comparison::default().is_outdated(of_backup, directory)
+}
+
+/// Compares backups with the state. It reads the authorities and locks only after they have changed.
+#[derive(Default)]
+pub(crate) struct Comparison {
+    revision: Option<Revision>,
+    fingerprint: String,
+}
+
+impl Comparison {
+    /// See [`is_outdated`].
+    pub(crate) fn is_outdated(&mut self, of_backup: &str, directory: &Directory) -> bool {
+        if of_backup.is_empty() {
+            return false;
+        }
+        let revision = directory.revision(&[Table::Authorities, Table::Locks]);
+        if self.revision.replace(revision) != Some(revision) {
+            let authorities = AuthorityKind::ALL
+                .into_iter()
+                .flat_map(|kind| directory.authorities_of(kind));
+            self.fingerprint = fingerprint(authorities.map(|a| &**a), directory.locks().after(&[]));
+        }
+        of_backup != self.fingerprint
+    }
 }
 
 fn fingerprint<'a>(

@@ -1,5 +1,7 @@
 //! The recovery key, and the key that servers derive from it.
 
+use std::sync::Mutex;
+
 use age::pq::{Identity, Recipient};
 use age::secrecy::ExposeSecret as _;
 use anyhow::{Context as _, anyhow, ensure};
@@ -99,7 +101,7 @@ impl WriterKey {
     pub fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
         serde_json::from_slice::<Self>(bytes)
             .ok()
-            .filter(|key| key.recipient().is_ok() && key.signing_secret.len() == 32)
+            .filter(|key| key.has_valid_recipient() && key.signing_secret.len() == 32)
             .context("the key for writing full backups is damaged")
     }
 
@@ -119,6 +121,20 @@ impl WriterKey {
     /// For its file, and for other members.
     pub fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new(serde_json::to_vec(self).expect("it has only strings and numbers"))
+    }
+
+    /// A server reads its key every second, and checking a post-quantum recipient is slow. So the last valid one is
+    /// remembered. It is a public key.
+    fn has_valid_recipient(&self) -> bool {
+        static LAST_VALID: Mutex<Option<String>> = Mutex::new(None);
+        let mut last = chancery_base::lock(&LAST_VALID);
+        if last.as_ref() != Some(&self.recipient) {
+            if self.recipient().is_err() {
+                return false;
+            }
+            *last = Some(self.recipient.clone());
+        }
+        true
     }
 
     pub(crate) fn recipient(&self) -> anyhow::Result<Recipient> {

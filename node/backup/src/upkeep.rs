@@ -9,7 +9,7 @@ use chancery_api::chancery::backup::v1::backup_peer_client::BackupPeerClient;
 use chancery_api::chancery::backup::v1::backup_peer_server::BackupPeer;
 use chancery_api::chancery::backup::v1::{GetKeyRequest, GetKeyResponse};
 use chancery_api::chancery::cluster::v1::BackupStatus;
-use chancery_base::environment::Stopwatch;
+use chancery_base::environment::{Stopwatch, next_tick};
 use chancery_base::lock;
 use chancery_cluster::peer_channels::PeerChannels;
 use chancery_cluster::server::PeerServer;
@@ -19,7 +19,7 @@ use chancery_grpc_service::grpc_service;
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
-use crate::facts::is_outdated;
+use crate::facts::Comparison;
 use crate::sender::Sent;
 use crate::store::Address;
 use crate::{Folder, LastFullBackup, WriterKey};
@@ -79,20 +79,24 @@ impl Upkeep {
     pub async fn run(self) {
         let mut due_since = Stopwatch::start();
         let mut asked: Option<(Stopwatch, _)> = None;
-        let mut pause = Duration::ZERO;
+        let mut is_first = true;
+        let mut comparison = Comparison::default();
         loop {
-            tokio::time::sleep(std::mem::replace(&mut pause, LOOK_INTERVAL)).await;
+            if !std::mem::take(&mut is_first) {
+                next_tick(LOOK_INTERVAL).await;
+            }
             let Some(seen) = self.look().await else {
                 continue;
             };
-            let status = self.status_of(&seen);
+            let is_outdated = comparison.is_outdated(&seen.last.fingerprint, &self.state.local());
+            let status = self.status_of(&seen, is_outdated);
             let before = lock(&self.status)
                 .replace(status.clone())
                 .unwrap_or_default();
             if before.key_id != status.key_id {
                 tracing::info!(target: "chancery::audit", event = "recovery_key", key_id = status.key_id, before = before.key_id);
             }
-            let due = self.reason_for_backup(&status, &seen);
+            let due = self.reason_for_backup(&status, &seen, is_outdated);
             if due.is_none() || before.full_written_at != status.full_written_at {
                 due_since = Stopwatch::start();
             }
@@ -188,10 +192,9 @@ impl Upkeep {
         is_known.then(|| generations.max().unwrap_or(0))
     }
 
-    fn status_of(&self, seen: &Seen) -> BackupStatus {
+    fn status_of(&self, seen: &Seen, is_outdated: bool) -> BackupStatus {
         let key = seen.key.as_ref().ok().and_then(Option::as_ref);
-        let is_outdated = is_outdated(&seen.last.fingerprint, &self.state.local())
-            || self.lacks_withdrawals(&seen.last);
+        let is_outdated = is_outdated || self.lacks_withdrawals(&seen.last);
         BackupStatus {
             key_id: key.map(WriterKey::id).unwrap_or_default(),
             key_generation: key.map_or(0, |key| key.generation),
@@ -210,7 +213,12 @@ impl Upkeep {
         last.written_at.is_some() && last.withdrawals != self.state.local().cluster().withdrawals
     }
 
-    fn reason_for_backup(&self, status: &BackupStatus, seen: &Seen) -> Option<&'static str> {
+    fn reason_for_backup(
+        &self,
+        status: &BackupStatus,
+        seen: &Seen,
+        is_outdated: bool,
+    ) -> Option<&'static str> {
         let last = &seen.last;
         let age_max_s = if self.write.is_some() {
             OWN_AGE_MAX_S
@@ -224,9 +232,7 @@ impl Upkeep {
             _ if last.key_id != status.key_id => {
                 "its last full backup needs the previous recovery key"
             }
-            _ if is_outdated(&last.fingerprint, &self.state.local()) => {
-                "its last full backup lacks the latest authorities or locks"
-            }
+            _ if is_outdated => "its last full backup lacks the latest authorities or locks",
             _ if status.has_store
                 && status.stored_backup_at.is_none()
                 && !seen.has_unsent_backup =>

@@ -102,7 +102,7 @@ impl Follower {
     async fn until_leading(&self, wanted: bool) {
         let is_confirmed = || self.state.age().is_some_and(|age| age < LEADS_WITHIN);
         while (self.state.consensus().is_leader() && is_confirmed()) != wanted {
-            tokio::time::sleep(INTERVAL).await;
+            environment::next_tick(INTERVAL).await;
         }
     }
 
@@ -110,7 +110,7 @@ impl Follower {
     async fn survey(&self, status: &watch::Sender<StatusResponse>) {
         loop {
             status.send_replace(self.members.survey(&*self.this).await);
-            tokio::time::sleep(SURVEY_INTERVAL).await;
+            environment::next_tick(SURVEY_INTERVAL).await;
         }
     }
 
@@ -324,7 +324,7 @@ impl Follower {
                     );
                 }
             }
-            tokio::time::sleep(SURVEY_INTERVAL).await;
+            environment::next_tick(SURVEY_INTERVAL).await;
         }
     }
 }

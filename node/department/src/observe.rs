@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chancery_api::chancery::department::v1 as api;
+use chancery_base::environment::next_tick;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::departments::{
     ADMIN_ID_SHARED, DEPARTMENT_FULL, DEPARTMENT_MEMBER_WAITING, DEPARTMENT_SUSPENDED,
@@ -41,6 +42,7 @@ pub fn usage(
         join_tokens: count(Table::JoinTokens),
         signatures_per_second: meter.rate(is_own, &department.name, now),
         clusters: Vec::new(),
+        has_cluster: false,
     }
 }
 
@@ -57,7 +59,7 @@ async fn each_second(state: &StateHandle, meter: Meter) {
         observer.departments(&state.local(), &meter, boottime);
         observer.children(&state.local(), now);
         ADMIN_ID_SHARED.replace(promotions(&state.local()));
-        tokio::time::sleep(INTERVAL).await;
+        next_tick(INTERVAL).await;
     }
 }
 

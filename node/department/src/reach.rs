@@ -5,13 +5,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chancery_base::environment::next_tick;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::departments::{
     DEPARTMENT_UNCONFINED, ENTRY_REACHES_OTHER_HOSTS, ID_NAMES_OTHER_NAMESPACE,
 };
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Breach, Rule};
+use chancery_raft_store::directory::Revision;
 use chancery_raft_store::reach::ReachSearch;
+use chancery_raft_store::view::Table;
 use tokio::time::Instant;
 
 /// Entries that are read while the state is locked.
@@ -22,12 +25,24 @@ const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Objects that one condition names.
 const NAMED_MAX: usize = 10;
+/// What a scan reads.
+const READ: [Table; 6] = [
+    Table::Entries,
+    Table::Agents,
+    Table::JoinTokens,
+    Table::Departments,
+    Table::Estate,
+    Table::Swarms,
+];
 
 /// Keeps the conditions current. Never returns.
 pub(crate) async fn run(state: &StateHandle) {
+    let mut scanned = None;
     loop {
-        let mut scan = Scan::default();
-        scan.read_departments(&state.local());
+        let Some(mut scan) = Scan::after_change(&state.local(), &mut scanned) else {
+            next_tick(PAUSE_MIN).await;
+            continue;
+        };
         while scan.advance(&state.local()) {
             tokio::task::yield_now().await;
         }
@@ -62,6 +77,16 @@ struct Finding {
 }
 
 impl Scan {
+    /// `None` if nothing that a scan reads has changed since the last one began.
+    fn after_change(directory: &Directory, scanned: &mut Option<Revision>) -> Option<Self> {
+        let revision = directory.revision(&READ);
+        (scanned.replace(revision) != Some(revision)).then(|| {
+            let mut scan = Self::default();
+            scan.read_departments(directory);
+            scan
+        })
+    }
+
     fn read_departments(&mut self, directory: &Directory) {
         let departments = directory.departments();
         for department in departments.all() {
@@ -152,7 +177,6 @@ impl Findings {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use chancery_raft_store::model::{Department, Entry};
-    use chancery_raft_store::view::Table;
     use prost::Message as _;
 
     use super::*;
@@ -192,5 +216,19 @@ mod tests {
         assert!(text(scan.unconfined).ends_with("(2 in all: entry direct, entry indirect)"));
         assert!(text(scan.other_namespaces).ends_with("prod (1 in all: entry mesh)"));
         assert_eq!(text(scan.other_hosts), "");
+    }
+
+    #[test]
+    fn after_change_starts_one_scan_for_each_change_of_what_it_reads() {
+        let (mut directory, mut scanned) = (Directory::default(), None);
+        let mut scans = |directory: &Directory| {
+            let rounds = (0..10).filter_map(|_| Scan::after_change(directory, &mut scanned));
+            rounds.count()
+        };
+        assert_eq!(scans(&directory), 1);
+        for (table, expected) in [(Table::Intents, 0), (Table::Entries, 1), (Table::Agents, 1)] {
+            directory.absorb_row(&table.key(b"a"), Some(&[])).unwrap();
+            assert_eq!(scans(&directory), expected, "{table:?}");
+        }
     }
 }

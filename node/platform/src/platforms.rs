@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use chancery_base::environment::next_tick;
 use chancery_conditions::catalogue::departments::PLATFORM_FAILING;
 use chancery_identity::id::SpiffeId;
 use chancery_issuance::signing::Job;
@@ -94,7 +95,7 @@ impl Platforms {
             });
             let failures = join_all(Vec::from_iter(refreshed)).await;
             PLATFORM_FAILING.replace(failures.into_iter().flatten());
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            next_tick(CHECK_INTERVAL).await;
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chancery_admin_services::estate_bundles;
 use chancery_api::chancery::department::v1::ServerVerdict;
+use chancery_base::environment::next_tick;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::departments::SIGN_IN_PROVIDER_FAILING;
 use chancery_department::follow::Follower;
@@ -67,7 +68,7 @@ pub(super) fn verifier(parts: &Parts, tasks: &mut JoinSet<()>) -> anyhow::Result
             {
                 done = Some(settings);
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            next_tick(CHECK_INTERVAL).await;
         }
     });
     let watched = verifier.clone();
@@ -80,7 +81,7 @@ pub(super) fn verifier(parts: &Parts, tasks: &mut JoinSet<()>) -> anyhow::Result
                 refresh_at = Instant::now() + REFRESH_INTERVAL;
             }
             SIGN_IN_PROVIDER_FAILING.replace(watched.failures());
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            next_tick(CHECK_INTERVAL).await;
         }
     });
     tasks.spawn(chancery_lock_services::revoke_locked_users(

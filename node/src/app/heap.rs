@@ -30,7 +30,7 @@ pub(super) async fn keep_trimmed() {
         mallopt(parameter, THRESHOLD_BYTES);
     }
     loop {
-        tokio::time::sleep(TRIM_INTERVAL).await;
+        chancery_base::environment::next_tick(TRIM_INTERVAL).await;
         // This fails only while the runtime shuts down.
         let _ = tokio::task::spawn_blocking(|| malloc_trim(0)).await;
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_base::environment::next_tick;
 use chancery_base::own_files::{OTHERS_WRITE, close, hand_over, unusable};
 use chancery_base::{folders, secrets};
 use chancery_conditions::catalogue::server::KEYS_EXPOSED;
@@ -97,7 +98,7 @@ pub(super) async fn watch_keys(config: Config) {
                 .await
                 .unwrap_or_default(),
         );
-        tokio::time::sleep(Duration::from_secs(10)).await;
+        next_tick(Duration::from_secs(10)).await;
     }
 }
 

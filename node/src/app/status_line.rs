@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use chancery_base::environment::next_tick;
 use chancery_base::service_manager::ServiceManager;
 use chancery_cluster::state_handle::StateHandle;
 
@@ -31,7 +32,7 @@ async fn run(manager: ServiceManager, state: StateHandle, health: Health) {
         if line != shown && manager.ready(&line) {
             shown = line;
         }
-        tokio::time::sleep(PAUSE).await;
+        next_tick(PAUSE).await;
     }
 }
 

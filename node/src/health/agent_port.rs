@@ -41,9 +41,14 @@ impl AgentPort {
 
     async fn watch(&self, address: SocketAddr, tls: &TlsState) -> Infallible {
         loop {
-            let is_open = tls.has_identity() && (self.is_open() || accepts(address).await);
-            self.0.store(is_open, Ordering::Release);
-            tokio::time::sleep(TRY_INTERVAL).await;
+            tls.until_identity(true).await;
+            if accepts(address).await {
+                self.0.store(true, Ordering::Release);
+                tls.until_identity(false).await;
+                self.0.store(false, Ordering::Release);
+            } else {
+                tokio::time::sleep(TRY_INTERVAL).await;
+            }
         }
     }
 }

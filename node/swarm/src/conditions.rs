@@ -10,7 +10,9 @@ use chancery_conditions::catalogue::swarms::{
     SWARM_PREFIX_OVERLAP,
 };
 use chancery_raft_store::Directory;
+use chancery_raft_store::directory::Revision;
 use chancery_raft_store::model::{Entry, Revocation};
+use chancery_raft_store::view::Table;
 use chancery_telemetry::rfc3339;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -37,18 +39,24 @@ struct Found {
 pub(super) async fn run(state: &StateHandle) {
     let mut ticks = environment::ticks(&**state.consensus().clock(), CHECK_EVERY);
     let mut entries = CoveredEntries::default();
+    let mut within_limits = Unchanged::default();
     loop {
         ticks.tick().await;
         let mut found = Found::default();
         if state.consensus().is_leader() {
             let (now, directory) = (state.earlier_clock(), state.local());
             entries.check(&directory, now, &mut found);
-            check_limits(
-                directory.swarms().revocations_after(0).map(|r| &**r),
-                |path| Some(&directory.departments().of_path(path)?.name),
-                now,
-                &mut found,
-            );
+            let revision = directory.revision(&[Table::Revocations, Table::Departments]);
+            if !within_limits.holds(revision, now) {
+                check_limits(
+                    directory.swarms().revocations_after(0).map(|r| &**r),
+                    |path| Some(&directory.departments().of_path(path)?.name),
+                    now,
+                    &mut found,
+                );
+                let is_within = found.near.is_empty() && found.reached.is_empty();
+                within_limits = Unchanged(is_within.then_some((revision, now)));
+            }
         }
         SWARM_PREFIX_OVERLAP.replace(found.overlaps);
         REGISTERED_WORKLOAD_REVOKED.replace(found.revoked);
@@ -57,12 +65,25 @@ pub(super) async fn run(state: &StateHandle) {
     }
 }
 
+/// The state and the Unix second of a check that need not be repeated: time only ends revocations.
+#[derive(Default)]
+struct Unchanged(Option<(Revision, i64)>);
+
+impl Unchanged {
+    fn holds(&self, revision: Revision, now: i64) -> bool {
+        self.0
+            .is_some_and(|(checked, at)| checked == revision && at <= now)
+    }
+}
+
 /// Searches for entries below the prefix of a swarm or below a revocation.
 #[derive(Default)]
 struct CoveredEntries {
     ids: BTreeSet<String>,
-    /// Insertion sequence of the last entry that was read.
+    /// Insertion sequence of the last entry that was read; 0 between two passes.
     position: u64,
+    /// The beginning of the last pass.
+    passed: Unchanged,
 }
 
 impl CoveredEntries {
@@ -75,17 +96,27 @@ impl CoveredEntries {
             let path = &entry.spiffe_path;
             swarms.of_path(path).is_some() || swarms.revocation_of(path, now).is_some()
         };
+        let was_full = self.ids.len() == COVERED_MAX;
         self.ids
             .retain(|id| directory.entry(id).is_some_and(|entry| is_covered(entry)));
-        let mut rest = directory.entries_after(self.position);
-        for entry in rest.by_ref().take(ENTRIES_PER_CHECK) {
-            self.position = entry.sequence;
-            if self.ids.len() < COVERED_MAX && is_covered(entry) {
-                self.ids.insert(entry.id.to_string());
-            }
+        if was_full && self.ids.len() < COVERED_MAX {
+            self.passed = Unchanged::default();
         }
-        if rest.next().is_none() {
-            self.position = 0;
+        let revision = directory.revision(&[Table::Entries, Table::Swarms, Table::Revocations]);
+        if self.position > 0 || !self.passed.holds(revision, now) {
+            if self.position == 0 {
+                self.passed = Unchanged(Some((revision, now)));
+            }
+            let mut rest = directory.entries_after(self.position);
+            for entry in rest.by_ref().take(ENTRIES_PER_CHECK) {
+                self.position = entry.sequence;
+                if self.ids.len() < COVERED_MAX && is_covered(entry) {
+                    self.ids.insert(entry.id.to_string());
+                }
+            }
+            if rest.next().is_none() {
+                self.position = 0;
+            }
         }
 
         let root = format!("spiffe://{}", directory.cluster().trust_domain);
@@ -155,7 +186,6 @@ fn check_limits<'a>(
 #[cfg(test)]
 mod tests {
     use chancery_raft_store::model::Swarm;
-    use chancery_raft_store::view::Table;
     use prost::Message as _;
 
     use super::*;
@@ -186,14 +216,16 @@ mod tests {
         directory.absorb(&[entry(last, "/prod/web"), swarm].into())?;
 
         let mut entries = CoveredEntries::default();
-        let mut overlaps = |directory: &Directory| {
+        // The overlaps, and whether the check has stopped in the middle of the entries.
+        let mut check = |directory: &Directory| {
             let mut found = Found::default();
             entries.check(directory, 0, &mut found);
-            found.overlaps.len()
+            (found.overlaps.len(), entries.position > 0)
         };
-        assert_eq!([(); 3].map(|()| overlaps(&directory)), [0, 1, 1]);
+        let checks = [(); 4].map(|()| check(&directory));
+        assert_eq!(checks, [(0, true), (1, false), (1, false), (1, false)]);
         directory.absorb(&[entry(last, "/web")].into())?;
-        assert_eq!(overlaps(&directory), 0);
+        assert_eq!(check(&directory), (0, true));
         Ok(())
     }
 

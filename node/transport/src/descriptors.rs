@@ -14,7 +14,7 @@ use std::time::Duration;
 use chancery_conditions::catalogue::server::OPEN_FILES_LOW;
 use rustix::process::{Resource, getrlimit};
 
-use chancery_base::environment::{self, SystemClock};
+use chancery_base::environment;
 
 /// Most numbers below the limit that agents' connections must not have.
 const RESERVE_MAX: u64 = 64;
@@ -23,7 +23,7 @@ const SPARE_MAX: u64 = 16;
 /// Free descriptors that connections of peers, administrators and health checks must leave.
 const FREE_MIN: u64 = 12;
 /// How often the limit is checked, besides at each new connection.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Priority of a connection when descriptors are short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,9 +80,14 @@ impl Descriptors {
 
     /// Checks the limit periodically. Never returns.
     pub async fn watch(self) {
-        let mut ticks = environment::ticks(&SystemClock, CHECK_INTERVAL);
         loop {
-            ticks.tick().await;
+            let is_short = self.state().short.is_some();
+            environment::next_tick(if is_short {
+                CHECK_INTERVAL / 2
+            } else {
+                CHECK_INTERVAL
+            })
+            .await;
             self.check();
         }
     }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_base::environment::next_tick;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::server::OIDC_KEY_SET_LARGE;
 use chancery_identity::bundle::{JwtAuthority, oidc_jwks};
@@ -82,7 +83,7 @@ impl KeySet {
                 OIDC_KEY_SET_LARGE.set("", warning);
             }
             checked = Some(bundle);
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            next_tick(CHECK_INTERVAL).await;
         }
     }
 

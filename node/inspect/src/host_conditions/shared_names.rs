@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_department::sight::Sight;
 use chancery_raft_store::Directory;
+use chancery_raft_store::directory::Revision;
+use chancery_raft_store::view::Table;
 
 use crate::disruption::list;
 use crate::host_names::alias_of;
@@ -19,6 +21,8 @@ const AGENTS_AT_ONCE: usize = 2_000;
 pub(super) struct SharedNames {
     names: BTreeSet<String>,
     rounds_to_search: u32,
+    /// The state at the beginning of that search.
+    searched: Option<Revision>,
 }
 
 impl SharedNames {
@@ -30,7 +34,14 @@ impl SharedNames {
         }
         if self.rounds_to_search == 0 {
             self.rounds_to_search = SEARCH_EVERY;
-            let mut after = Some(0);
+            let tables = [
+                Table::Agents,
+                Table::Entries,
+                Table::HostGroups,
+                Table::Departments,
+            ];
+            let revision = state.local().revision(&tables);
+            let mut after = (self.searched.replace(revision) != Some(revision)).then_some(0);
             while let Some(sequence) = after {
                 after = self.search(&state.local(), sequence);
                 tokio::task::yield_now().await;

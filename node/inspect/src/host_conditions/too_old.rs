@@ -6,7 +6,9 @@ use chancery_base::environment;
 use chancery_base::release::Release;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::server::AGENTS_TOO_OLD;
+use chancery_raft_store::directory::Revision;
 use chancery_raft_store::model::Agent;
+use chancery_raft_store::view::Table;
 
 use super::names;
 use crate::hosts::expires_at;
@@ -14,33 +16,55 @@ use crate::search::scan_agents;
 
 const INTERVAL: Duration = Duration::from_secs(15);
 
-/// Keeps the condition current. Only the leader reports it, because that reads every agent. Never returns.
+/// Keeps the condition current. Only the leader reports it, because that reads every agent after one has changed. Never returns.
 pub(crate) async fn watch(state: &StateHandle) {
     let mut ticks = environment::ticks(&**state.consensus().clock(), INTERVAL);
+    let mut found = Found::default();
     loop {
         ticks.tick().await;
         let cause = match state.consensus().is_leader() {
-            true => cause(state).await,
+            true => cause(state, &mut found).await,
             false => None,
         };
         AGENTS_TOO_OLD.set("", cause);
     }
 }
 
-async fn cause(state: &StateHandle) -> Option<String> {
-    let now = state.own_clock();
-    let agents = scan_agents(state, 0, usize::MAX, |_, agent| is_too_old(agent, now)).await;
+/// The sequences of the agents with such a release, also of those that have expired.
+#[derive(Default)]
+struct Found {
+    revision: Option<Revision>,
+    sequences: Vec<u64>,
+}
+
+async fn cause(state: &StateHandle, found: &mut Found) -> Option<String> {
+    let revision = state.local().revision(&[Table::Agents]);
+    if found.revision.replace(revision) != Some(revision) {
+        let agents = scan_agents(state, 0, usize::MAX, |_, agent| has_old_release(agent)).await;
+        found.sequences = agents.iter().map(|agent| agent.sequence).collect();
+    }
+    let (now, directory) = (state.own_clock(), state.local());
+    let agents: Vec<_> = found
+        .sequences
+        .iter()
+        .filter_map(|sequence| directory.agent_by_sequence(*sequence))
+        .filter(|agent| is_too_old(agent, now))
+        .collect();
     let oldest = agents.iter().filter_map(|agent| release(agent)).min()?;
     let sequences: Vec<_> = agents.iter().map(|agent| agent.sequence).collect();
     Some(format!(
         "chancery-agent is more than one release older than this server on {}; the oldest release is {oldest}",
-        names(&state.local(), &sequences)
+        names(&directory, &sequences)
     ))
 }
 
 /// The record of a host outlasts the host, so an agent counts only while it can use its SVID.
 fn is_too_old(agent: &Agent, now: i64) -> bool {
-    release(agent).is_some_and(Release::is_too_old) && !agent.is_banned() && now < expires_at(agent)
+    has_old_release(agent) && !agent.is_banned() && now < expires_at(agent)
+}
+
+fn has_old_release(agent: &Agent) -> bool {
+    release(agent).is_some_and(Release::is_too_old)
 }
 
 /// `None` for SPIRE's agent, and if the agent has reported no version.

@@ -39,8 +39,11 @@ use crate::composer::Composers;
 use crate::issue::{IssueError, Subject};
 use crate::upstream::UpstreamError;
 
-/// Longest interval between two plans.
+/// Longest interval between two plans, and the same while a step is open or may be near.
+const INTERVAL_SETTLED: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The steps of an authority with fewer seconds left can be seconds apart.
+const ENDS_SOON: i64 = 600;
 /// The interval while the keys are unusable or the clock is not compared yet. Agents wait for both.
 const INTERVAL_NOT_READY: Duration = Duration::from_millis(100);
 
@@ -130,7 +133,7 @@ impl Driver {
         }
     }
 
-    /// Plans and acts twice a second, and after every change of an authority. Never returns.
+    /// Plans and acts at least once a second, and after every change of an authority. Never returns.
     pub async fn run(self) {
         let mut feed = self.state.registry().subscribe_to_cluster();
         let started = self.state.consensus().clock().boottime();
@@ -155,7 +158,13 @@ impl Driver {
             let mut problems = Vec::new();
             let usable = self.ca_keys.signer().health().usable;
             let mut waiting = None;
-            for step in plan::plan(&input) {
+            let steps = plan::plan(&input);
+            let is_settled = steps.is_empty()
+                && !input.usable.is_empty()
+                && input.authorities.iter().all(|a| {
+                    a.status() != AuthorityStatus::Active || a.expires_at > input.now + ENDS_SOON
+                });
+            for step in steps {
                 if let Some(cause) = self.wait_for_partners(&input, &step) {
                     waiting = Some(cause);
                     continue;
@@ -186,10 +195,12 @@ impl Driver {
             }
             ROOT_WAITS_FOR_PARTNERS.set("", waiting);
             report.problems(&problems, self.state.consensus().clock().boottime());
-            let interval = if usable && clock_error != Some(ClockError::NotCompared) {
-                INTERVAL
-            } else {
+            let interval = if !usable || clock_error == Some(ClockError::NotCompared) {
                 INTERVAL_NOT_READY
+            } else if is_settled {
+                INTERVAL_SETTLED
+            } else {
+                INTERVAL
             };
             let pause = environment::until_next(&**self.state.consensus().clock(), interval);
             let task = async {

@@ -9,6 +9,7 @@ mod tests;
 
 use std::time::Duration;
 
+use chancery_base::environment::until_next;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::authorities::{
     KEY_DELETION_FAILING, KEY_LIMIT_NEAR, KEY_LIMIT_REACHED, KEYS_OF_ANOTHER_CLUSTER,
@@ -76,7 +77,7 @@ impl KeyCleanup {
                 self.report(count, limit, &mut logged);
             }
             pause = match is_token {
-                false => INTERVAL,
+                false => until_next(&**self.state.consensus().clock(), INTERVAL),
                 true if is_complete && logged.is_none() => INTERVAL_TOKEN,
                 true => INTERVAL_TOKEN_RETRY,
             };

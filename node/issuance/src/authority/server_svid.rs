@@ -31,12 +31,17 @@ use crate::issue::BACKDATE_SECONDS;
 
 /// How often its age and issuer are checked.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The same while no renewal is due within [`DUE_SOON`] seconds.
+const INTERVAL_SETTLED: Duration = Duration::from_secs(1);
+const DUE_SOON: i64 = 60;
 
 /// The server SVID that is served now; `None` while the agent port is closed.
 #[derive(Clone, Default)]
 pub struct ServerSvid {
     current: Arc<RwLock<Option<Current>>>,
     has_earlier_root: Arc<AtomicBool>,
+    /// Wakes the task that retains it.
+    replaced: Arc<tokio::sync::Notify>,
 }
 
 #[derive(Clone)]
@@ -101,6 +106,7 @@ impl ServerSvid {
 
     fn set(&self, current: Option<Current>) {
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = current;
+        self.replaced.notify_one();
     }
 }
 
@@ -124,7 +130,11 @@ pub async fn keep_server_svid(
     let mut recorded = String::new();
     let mut tainted = String::new();
     loop {
-        let pause = environment::until_next(&**clock, INTERVAL);
+        let interval = match served.get() {
+            Some(current) if !current.is_due(issuer.now() + DUE_SOON) => INTERVAL_SETTLED,
+            _ => INTERVAL,
+        };
+        let pause = environment::until_next(&**clock, interval);
         tokio::select! {
             // A timeout is a reason to check, too.
             _ = tokio::time::timeout(pause, change(&mut feed, matters)) => {}

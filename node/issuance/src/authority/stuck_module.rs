@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use chancery_base::environment::next_tick;
 use chancery_cluster::status::Members;
 
 use super::issuer::Issuer;
@@ -35,7 +36,7 @@ impl StuckModule {
         let clock = state.consensus().clock();
         let mut stuck_since = None;
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            next_tick(INTERVAL).await;
             let health = issuer.ca_keys().signer().health();
             if health.usable || health.hanging.is_none() {
                 stuck_since = None;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_base::backoff::Backoff;
+use chancery_base::environment::next_tick;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_conditions::catalogue::authorities::{
@@ -58,7 +59,7 @@ pub async fn keep_upstream_bundle(
     let mut logged = String::new();
     loop {
         if !speaks(&state) {
-            tokio::time::sleep(INTERVAL).await;
+            next_tick(INTERVAL).await;
             continue;
         }
         let (reported, keys_in_use) =
@@ -130,7 +131,7 @@ impl BundleFollower<'_> {
                 }
                 () = tokio::time::sleep_until(record_at), if latest.is_some() => {}
                 () = key_changed(&mut feed) => {}
-                () = tokio::time::sleep(INTERVAL) => {}
+                () = next_tick(INTERVAL) => {}
             }
             if Instant::now() >= look_at {
                 self.look_at_holders(&mut done_with).await;

@@ -34,6 +34,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chancery_audit::Audit;
+use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_conditions::catalogue::authorities::LEDGER_FAILING;
@@ -312,16 +313,10 @@ impl Ledger {
     }
 
     async fn write(self) {
-        let mut ticks = tokio::time::interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = environment::ticks(&**self.inner.state.consensus().clock(), TICK);
         let mut signing = BTreeSet::new();
         let mut to_sweep = SWEEP_EVERY;
         loop {
-            let writable = self.inner.writable.load(Ordering::SeqCst);
-            tokio::select! {
-                () = self.inner.wake.notified(), if writable => {}
-                _ = ticks.tick() => to_sweep -= 1,
-            }
             if to_sweep == 0 {
                 to_sweep = SWEEP_EVERY;
                 let at = self.inner.state.settled_clock();
@@ -337,6 +332,11 @@ impl Ledger {
             let is_founded = !self.inner.state.local().cluster().id.is_empty();
             if is_founded {
                 self.flush(&signing).await;
+            }
+            let writable = self.inner.writable.load(Ordering::SeqCst);
+            tokio::select! {
+                () = self.inner.wake.notified(), if writable => {}
+                _ = ticks.tick() => to_sweep -= 1,
             }
         }
     }
@@ -420,9 +420,13 @@ impl Ledger {
 
     /// Largest number of holders of an authority that no longer signs.
     async fn left_of_old(&self, members: &Members, kind: AuthorityKind) -> u64 {
+        // A survey reads a record for each agent on each node, and an old authority has no holders most of its time.
         let old = || {
-            let mut authorities = self.inner.state.local().authorities(kind);
-            authorities.retain(|a| a.status() == AuthorityStatus::Old);
+            let (now, directory) = (self.inner.state.earlier_clock(), self.inner.state.local());
+            let mut authorities = directory.authorities(kind);
+            authorities.retain(|a| {
+                a.status() == AuthorityStatus::Old && directory.may_have_holders(a, now)
+            });
             authorities
         };
         if old().is_empty() {

@@ -1,5 +1,6 @@
 //! Takes the planned steps while this node leads, and reports what they wait for.
 
+use chancery_base::environment::until_next;
 use chancery_conditions::catalogue::server::STOLEN_SERVER;
 use std::time::Duration;
 
@@ -73,13 +74,18 @@ impl RotationService {
             }
             *chancery_base::lock(&self.waits) = lines;
             // A survey of a large fleet takes its time from signing.
-            tokio::time::sleep(PAUSE_MIN.max(began.elapsed()).min(IDLE_PAUSE)).await;
+            let rest = PAUSE_MIN.max(began.elapsed()).min(IDLE_PAUSE);
+            let rested_at = Instant::now() + rest;
             let pause = if has_work {
-                (changed_at.elapsed() / 20).min(PAUSE_MAX)
+                rest + (changed_at.elapsed() / 20).min(PAUSE_MAX)
             } else {
-                IDLE_PAUSE
+                until_next(&**self.state.consensus().clock(), IDLE_PAUSE)
             };
-            if tokio::time::timeout(pause, change(&mut feed)).await.is_ok() || !has_work {
+            let has_changed = tokio::time::timeout(pause, change(&mut feed)).await.is_ok();
+            if has_changed {
+                tokio::time::sleep_until(rested_at).await;
+            }
+            if has_changed || !has_work {
                 changed_at = Instant::now();
                 feed = feed.resubscribe();
             }
@@ -200,6 +206,7 @@ impl RotationService {
             };
             pause = IDLE_PAUSE / 2;
             if !self.state.consensus().is_leader() || theirs == upstream.confirmed_bundle() {
+                pause = until_next(&**self.state.consensus().clock(), pause);
                 awaited = None;
                 continue;
             }

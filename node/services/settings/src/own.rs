@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use chancery_api::chancery::settings::v1 as api;
+use chancery_base::environment::next_tick;
 use chancery_conditions::catalogue::server::RESTART_NEEDED;
 use chancery_server_config::Config;
 use chancery_server_config::values::Values;
@@ -61,7 +62,7 @@ impl OwnSettings {
                 .map(|new| own.values.store(Arc::new(new)))
         };
         while let Ok(Some(())) = self.blocking(read).await {
-            tokio::time::sleep(FILES_INTERVAL).await;
+            next_tick(FILES_INTERVAL).await;
         }
     }
 

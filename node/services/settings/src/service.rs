@@ -9,6 +9,7 @@ use chancery_api::chancery::settings::v1 as api;
 use chancery_api::chancery::settings::v1::settings_peer_client::SettingsPeerClient;
 use chancery_api::chancery::settings::v1::settings_peer_server::SettingsPeer;
 use chancery_api::chancery::settings::v1::settings_server::Settings;
+use chancery_base::environment::next_tick;
 use chancery_cluster::peer_channels::PeerChannels;
 use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
@@ -40,7 +41,7 @@ impl SettingsService {
     pub async fn compare(self) {
         let (me, mut compared) = (self.state.consensus().me(), BTreeMap::new());
         loop {
-            tokio::time::sleep(COMPARE_INTERVAL).await;
+            next_tick(COMPARE_INTERVAL).await;
             let own = self.own.values().digest();
             let digests: BTreeMap<_, _> = self
                 .state

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_base::environment::next_tick;
 use chancery_conditions::catalogue::authorities::{
     CHAIN_INCOMPATIBLE, CHAIN_UNUSABLE, DNS_NAME_NOT_PERMITTED,
 };
 use chancery_identity::pki::{Certificate, ChainLimits};
+use chancery_raft_store::view::Table;
 
 use super::INTERVAL;
 use crate::authority::issuer::Issuer;
@@ -22,18 +24,20 @@ const PAGE_PAUSE: Duration = Duration::from_millis(50);
 /// Never returns.
 pub(super) async fn watch(issuer: &Issuer) {
     loop {
-        let subject = subject_of(issuer.server_svid()).unwrap_or_default();
-        let needs = Needs::of(issuer.state(), issuer.ca_keys(), &subject);
+        let chains = Vec::from_iter(
+            issuer
+                .state()
+                .local()
+                .chain_limits()
+                .map(|(authority, limits)| (authority.id.clone(), limits)),
+        );
         let (mut refusals, mut warnings) = (Vec::new(), Vec::new());
-        for (authority, limits) in issuer.state().local().chain_limits() {
+        for (authority_id, limits) in chains {
+            let subject = subject_of(issuer.server_svid()).unwrap_or_default();
+            let needs = Needs::of(issuer.state(), issuer.ca_keys(), &subject);
             let cause = |reasons: Vec<String>| {
-                (!reasons.is_empty()).then(|| {
-                    format!(
-                        "SVIDs of authority {}: {}",
-                        authority.id,
-                        reasons.join("; ")
-                    )
-                })
+                (!reasons.is_empty())
+                    .then(|| format!("SVIDs of authority {authority_id}: {}", reasons.join("; ")))
             };
             let found = needs.check(&limits);
             refusals.extend(cause(found.0));
@@ -41,7 +45,7 @@ pub(super) async fn watch(issuer: &Issuer) {
         }
         CHAIN_UNUSABLE.set("", refusals.first());
         CHAIN_INCOMPATIBLE.set("", warnings.first());
-        tokio::time::sleep(INTERVAL).await;
+        next_tick(INTERVAL).await;
     }
 }
 
@@ -62,7 +66,15 @@ fn subject_of(server: &ServerSvid) -> Option<Vec<u8>> {
 
 /// Never returns.
 pub(super) async fn watch_entries(issuer: &Issuer) {
+    let mut checked = None;
     loop {
+        let tables = [Table::Entries, Table::Authorities, Table::BundleAuthorities];
+        let is_leader = issuer.state().consensus().is_leader();
+        let current = Some((issuer.state().local().revision(&tables), is_leader));
+        if std::mem::replace(&mut checked, current) == current {
+            next_tick(ENTRIES_INTERVAL).await;
+            continue;
+        }
         let chains: Vec<_> = issuer
             .state()
             .local()
@@ -71,7 +83,7 @@ pub(super) async fn watch_entries(issuer: &Issuer) {
             .filter(ChainLimits::limits_dns_names)
             .collect();
         let (mut after, mut count, mut first) = (0, 0, None);
-        while !chains.is_empty() && issuer.state().consensus().is_leader() {
+        while !chains.is_empty() && is_leader {
             let page: Vec<_> = issuer
                 .state()
                 .local()
@@ -97,6 +109,6 @@ pub(super) async fn watch_entries(issuer: &Issuer) {
             "",
             first.map(|first| format!("{first}; entries with such a name: {count}")),
         );
-        tokio::time::sleep(ENTRIES_INTERVAL).await;
+        next_tick(ENTRIES_INTERVAL).await;
     }
 }

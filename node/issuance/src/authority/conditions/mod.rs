@@ -10,6 +10,7 @@ mod signing;
 
 use std::time::Duration;
 
+use chancery_base::environment::next_tick;
 use chancery_conditions::catalogue::authorities::{
     AUTHORITIES_EXPIRED, AUTHORITY_COMPROMISED, FILE_KEYS_TRUSTED, PARTNERS_LEARN_LATE,
 };
@@ -59,6 +60,6 @@ async fn watch_state(issuer: &Issuer, refresh_hint: Option<Duration>, name: Name
         for cause in new {
             tracing::warn!("{cause}");
         }
-        tokio::time::sleep(INTERVAL).await;
+        next_tick(INTERVAL).await;
     }
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
+use chancery_base::environment::next_tick;
 use chancery_base::errors::chain;
 use chancery_conditions::catalogue::authorities::{
     HSM_CALL_HANGING, INTERMEDIATE_RENEWAL_FAILING, KEYS_UNUSABLE, SIGNING_STOPPED,
@@ -37,7 +38,7 @@ pub(super) async fn watch(issuer: &Issuer) {
         intermediates: Lasting::new(&INTERMEDIATE_RENEWAL_FAILING, started),
     };
     for turn in (0..SIGNS_EVERY).cycle() {
-        tokio::time::sleep(INTERVAL).await;
+        next_tick(INTERVAL).await;
         watch.check_keys(turn).await;
         watch.report();
     }

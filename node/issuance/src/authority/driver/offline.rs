@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use chancery_base::environment::next_tick;
 use chancery_base::errors::chain;
 use chancery_conditions::catalogue::authorities::{CERTIFICATE_OVERDUE, CERTIFICATE_WANTED};
 use chancery_hsm::{KeyId, KeyRef, KeySpec};
@@ -46,7 +47,7 @@ impl Driver {
         let (mut failure, mut retry_at) = (String::new(), tokio::time::Instant::now());
         let mut pause = RETRY_PAUSE;
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            next_tick(INTERVAL).await;
             let wanted = self.offline_ca().and_then(|_| self.wanted());
             if self.state.local().signing_request().is_some() {
                 failure.clear();

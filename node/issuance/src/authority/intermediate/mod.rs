@@ -23,7 +23,7 @@ use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
 use chancery_identity::x509_svid::Profile;
 use chancery_raft_store::ChangeKind;
-use chancery_raft_store::model::{Authority, AuthorityStatus};
+use chancery_raft_store::model::{Authority, AuthorityStatus, IssuanceMode};
 use tokio::time::Instant;
 
 pub use self::peer::Certifier;
@@ -37,6 +37,8 @@ use crate::issue::{
 
 /// Longest interval between two plans.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The same in another issuance mode. The change feed reports a new mode at once.
+const INTERVAL_UNUSED: Duration = Duration::from_secs(5);
 /// Label of the keys, used only in messages.
 const KEY_LABEL: &str = "intermediate";
 
@@ -443,7 +445,11 @@ pub async fn keep_intermediates(ca_keys: CaKeys, state: StateHandle) {
             tracing::warn!(problem, "cannot get an intermediate certified; retrying");
         }
         logged = problem;
-        let pause = environment::until_next(&**state.consensus().clock(), INTERVAL);
+        let interval = match input.mode {
+            IssuanceMode::Intermediate => INTERVAL,
+            _ => INTERVAL_UNUSED,
+        };
+        let pause = environment::until_next(&**state.consensus().clock(), interval);
         let _ = tokio::time::timeout(pause, change(&mut feed, matters)).await;
     }
 }

@@ -16,7 +16,7 @@ use chancery_raft_store::Directory;
 use chancery_transport::{RetainedIdentity, TlsState};
 
 use super::stored::{ReadError, StoredSvid, SvidFolder};
-use super::{INTERVAL, find};
+use super::{INTERVAL_SETTLED, find};
 use crate::authority::issuer::Issuer;
 
 /// Enough for 30 days with a new root every six hours.
@@ -32,7 +32,6 @@ pub async fn retain_server_svids(
     data_dir: PathBuf,
     return_within: u32,
 ) {
-    let clock = issuer.state().consensus().clock();
     let mut retained = RetainedSvids::new(&data_dir);
     loop {
         retained.add_current(&issuer);
@@ -48,7 +47,10 @@ pub async fn retain_server_svids(
             retained = sync.await.unwrap_or_else(|_| RetainedSvids::new(&data_dir));
         }
         tls.set_retained(retained.select(issuer.now()));
-        tokio::time::sleep(environment::until_next(&**clock, INTERVAL)).await;
+        tokio::select! {
+            () = issuer.server_svid().replaced.notified() => {}
+            () = environment::next_tick(INTERVAL_SETTLED) => {}
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use chancery_conditions::catalogue::server::DEPARTMENT_CLUSTER_CONTESTED;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use chancery_base::environment::next_tick;
 use chancery_base::release::Release;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::authorities::{
@@ -22,6 +23,8 @@ use super::ChildClusters;
 use super::child_report::CONTACT_INTERVAL;
 
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The same without downstream clusters.
+const INTERVAL_ALONE: Duration = Duration::from_secs(1);
 /// Time for a downstream cluster to elect a leader and attach again.
 const REATTACH: Duration = Duration::from_secs(4);
 /// Time for downstream clusters to notice that this node has started.
@@ -39,7 +42,8 @@ pub(super) async fn report(state: StateHandle, clusters: ChildClusters) {
     let started_at = consensus.clock().now_unix_ms().div_euclid(1000);
     let mut since: BTreeMap<String, Duration> = BTreeMap::new();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        let is_alone = state.local().children().next().is_none();
+        next_tick(if is_alone { INTERVAL_ALONE } else { INTERVAL }).await;
         let (me, is_leader) = (consensus.me(), consensus.is_leader());
         let boottime = consensus.clock().boottime();
         let now = consensus.clock().now_unix_ms().div_euclid(1000);
