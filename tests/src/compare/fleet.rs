@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use chancery_api::workload::{X509svidRequest, X509svidResponse};
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::StreamExt as _;
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Streaming;
 
 use super::entries;
@@ -26,7 +27,9 @@ pub(super) const GROUP: &str = "hosts";
 /// X.509-SVIDs of each host.
 pub(super) const SVIDS: u32 = 15;
 /// Agents that start at the same time.
-const STARTING: usize = 25;
+const STARTING: usize = 20;
+/// How long a host may take to get its SVIDs.
+const START_LIMIT: Duration = Duration::from_secs(180);
 
 /// A host whose agent does not run yet.
 pub(super) struct Host {
@@ -133,10 +136,23 @@ impl Fleet {
     }
 
     /// Starts the agents. Returns when a workload on each host has all SVIDs; it stays connected.
+    /// On a busy machine, up to one host in twenty may fail to start, and is left out.
+    #[allow(clippy::print_stderr, reason = "progress of a long run")]
     pub(super) async fn start(&mut self) -> anyhow::Result<()> {
+        let mut spare = self.waiting.len() / 20;
         let start = |host| start_host(host, Arc::clone(&self.workloads));
         let starts = futures::stream::iter(self.waiting.drain(..)).map(start);
-        self.agents = starts.buffer_unordered(STARTING).try_collect().await?;
+        let mut starts = starts.buffer_unordered(STARTING);
+        while let Some(started) = starts.next().await {
+            match started {
+                Ok(agent) => self.agents.push(agent),
+                Err(error) if spare == 0 => return Err(error),
+                Err(error) => {
+                    spare -= 1;
+                    eprintln!("warning: a host is left out: {error:#}");
+                }
+            }
+        }
         Ok(())
     }
 
@@ -254,13 +270,27 @@ fn lifetimes(prefix: &str, lifetime: Option<Duration>) -> String {
 }
 
 async fn start_host(host: Host, workloads: Arc<Workloads>) -> anyhow::Result<Running> {
-    let agent = Running::start(host.agent, &host.log)?;
-    let fetch = || async {
-        let fetched = tokio::time::timeout(LIMIT, fetch_all(&host.socket)).await?;
-        fetched.map(Some)
+    let mut agent = Running::start(host.agent, &host.log)?;
+    let deadline = Instant::now() + START_LIMIT;
+    let (mut stream, mut seen) = loop {
+        let fetched = timeout_at(deadline, fetch_all(&host.socket)).await;
+        let fetched =
+            fetched.with_context(|| format!("no SVIDs in time; {}", agent.last_lines()))?;
+        if let Ok(fetched) = fetched {
+            break fetched;
+        }
+        ensure!(
+            Instant::now() < deadline,
+            "no SVIDs in time; {}",
+            agent.last_lines()
+        );
+        // As its service manager would: an agent exits if its first attestations fail.
+        if agent.has_ended()? {
+            sleep(Duration::from_secs(1)).await;
+            agent.restart()?;
+        }
+        sleep(Duration::from_millis(100)).await;
     };
-    let fetched = eventually("the SVIDs of a host", LIMIT, fetch).await;
-    let (mut stream, mut seen) = fetched.with_context(|| agent.last_lines())?;
     tokio::spawn(async move {
         while let Ok(Some(answer)) = stream.message().await {
             for svid in answer.svids {

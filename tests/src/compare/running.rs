@@ -52,7 +52,11 @@ impl Running {
         let _ = self.child.wait();
     }
 
-    /// Starts it again after it was killed.
+    pub(super) fn has_ended(&mut self) -> anyhow::Result<bool> {
+        Ok(self.child.try_wait()?.is_some())
+    }
+
+    /// Starts it again after it has ended or was killed.
     pub(super) fn restart(&mut self) -> anyhow::Result<()> {
         self.wait();
         self.child = self.command.spawn()?;
@@ -70,8 +74,11 @@ impl Drop for Running {
 /// Processor time of these programs since their start. Fails if one has ended.
 pub(super) fn processor_time(programs: &mut [Running]) -> anyhow::Result<Duration> {
     let time = |program: &mut Running| {
-        let status = program.child.try_wait()?;
-        ensure!(status.is_none(), "ended early: {}", program.last_lines());
+        ensure!(
+            !program.has_ended()?,
+            "ended early: {}",
+            program.last_lines()
+        );
         usage::processor_time(program.pid())
     };
     programs.iter_mut().map(time).sum()
