@@ -1,7 +1,11 @@
 //! Totals of this process since its start, from which the console's charts are made.
 
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use chancery_base::lock;
 
 use super::signature_counts;
 
@@ -12,6 +16,7 @@ static ATTESTATIONS: AtomicU64 = AtomicU64::new(0);
 pub(super) static RATE_LIMITED: AtomicU64 = AtomicU64::new(0);
 pub(super) static SIGNING_WAITS: AtomicU64 = AtomicU64::new(0);
 static LATENCIES: [AtomicU64; BUCKETS] = [const { AtomicU64::new(0) }; BUCKETS];
+static AUDIT_ROOM: Mutex<BTreeMap<&str, u64>> = Mutex::new(BTreeMap::new());
 
 /// What this process has done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +44,17 @@ pub fn totals() -> Totals {
             .each_ref()
             .map(|count| count.load(Ordering::Relaxed)),
     }
+}
+
+/// Records how many bytes an audit log can still grow before it deletes events early.
+pub fn set_audit_room(log: &'static str, bytes: u64) {
+    lock(&AUDIT_ROOM).insert(log, bytes);
+}
+
+/// The last values of [`set_audit_room`].
+pub fn audit_room() -> impl Iterator<Item = (String, u64)> {
+    let room = lock(&AUDIT_ROOM).clone();
+    room.into_iter().map(|(log, bytes)| (log.to_owned(), bytes))
 }
 
 /// A method whose successful calls are counted.

@@ -23,6 +23,12 @@ pub struct Retention {
 }
 
 impl Retention {
+    /// How many bytes a log of this size can certainly grow without losing events before their age.
+    /// Retention keeps one segment free, and the log may have grown by another since it was measured.
+    pub fn room(self, bytes: u64) -> u64 {
+        self.bytes.saturating_sub(bytes + 2 * self.segment_bytes())
+    }
+
     /// Size at which a segment ends. A start after a crash reads one segment.
     pub(super) fn segment_bytes(self) -> u64 {
         (self.bytes / 16).clamp(128 << 10, 64 << 20)
