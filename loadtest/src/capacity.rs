@@ -1,5 +1,7 @@
 //! Searches for the highest rate that meets an objective.
 
+use crate::report::Limit;
+
 /// The search ends when the lowest failing rate is less than this factor above the highest passing
 /// one.
 const CLOSE: f64 = 1.06;
@@ -43,6 +45,54 @@ impl Search {
     }
 }
 
+/// The limits that the steps of a search met.
+#[derive(Debug, Default)]
+pub struct StepLimits {
+    /// With the rate of each step.
+    met: Vec<(f64, Limit)>,
+    /// Why the search ended early.
+    end: Option<&'static str>,
+}
+
+impl StepLimits {
+    /// Records what limited the step with this rate. If it kept the objective, only a limit in the
+    /// servers' configuration counts.
+    pub fn note(&mut self, rate: f64, is_kept: bool, limit: Limit) {
+        if !is_kept || matches!(limit, Limit::Setting(_)) {
+            self.met.push((rate, limit));
+        }
+    }
+
+    /// Records why the search ends early.
+    pub fn end_search(&mut self, why: &'static str) {
+        self.end = Some(why);
+    }
+
+    /// Returns the limit of the search, and the others with their lowest rates. A limit in the
+    /// configuration comes first, because it also affects the following steps.
+    pub fn conclude(mut self) -> (Limit, Vec<String>) {
+        let is_setting = |limit: &Limit| matches!(limit, Limit::Setting(_));
+        self.met.sort_by(|(a, of_a), (b, of_b)| {
+            let settings_first = is_setting(of_b).cmp(&is_setting(of_a));
+            settings_first.then(a.total_cmp(b))
+        });
+        let first = match (self.end, self.met.first()) {
+            (Some(why), _) => Limit::Other(why),
+            (None, Some((_, limit))) => limit.clone(),
+            (None, None) => Limit::Other("the end of the search, before any rate failed"),
+        };
+        let mut named = vec![&first];
+        let mut others = Vec::new();
+        for (rate, limit) in &self.met {
+            if !named.contains(&limit) {
+                named.push(limit);
+                others.push(format!("at {rate:.1} a second: {}", limit.text()));
+            }
+        }
+        (first, others)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -69,6 +119,26 @@ mod tests {
             );
             assert!(tries <= 12, "{tries} tries for {limit}");
         }
+    }
+
+    #[test]
+    fn conclude_names_the_limit_of_every_step_and_a_setting_first() {
+        let setting = Limit::Setting("a rate limit".into());
+        let conclude = |last: Limit| {
+            let mut limits = StepLimits::default();
+            limits.note(100.0, true, Limit::Other("the offered load"));
+            limits.note(400.0, false, Limit::Capacity("processors"));
+            limits.note(300.0, false, Limit::Other("waiting"));
+            limits.note(280.0, false, Limit::Other("waiting"));
+            limits.note(250.0, true, last);
+            limits.conclude()
+        };
+        let (limit, others) = conclude(Limit::Other("the offered load"));
+        assert_eq!(limit, Limit::Other("waiting"));
+        assert_eq!(others, ["at 400.0 a second: processors"]);
+        let (limit, others) = conclude(setting.clone());
+        assert_eq!(limit, setting);
+        assert_eq!(others[0], "at 280.0 a second: waiting");
     }
 
     #[test]

@@ -6,6 +6,8 @@
 //! | [`scenario`] | what to measure, from a small file |
 //! | [`target`], [`process`], [`members`] | the servers, their trust bundle and resource usage |
 //! | [`fleet`] | the agents: attested identities, connections, registration entries |
+//! | [`hosts`] | agents that use the client and the schedule of `chancery-agent` |
+//! | [`audit`] | checks that a run displaces no audit events |
 //! | [`pace`] | starts operations on schedule, however slow the servers are |
 //! | [`operation`] | the operations of agents and workloads |
 //! | [`subject`] | assigns the operations to clusters, or to an agent |
@@ -19,14 +21,16 @@
 //!
 //! Promises: latency counts from the moment at which an operation was *due*. Everything that a
 //! measurement creates on the servers is removed. Nothing depends on Chancery's server, so a SPIRE
-//! server is measured in the same way, except for watches and swarms, which it lacks.
+//! server is measured in the same way, except for watches, hosts and swarms, which it lacks.
 
+pub mod audit;
 pub mod capacity;
 pub mod cli;
 pub mod compare;
 pub mod event;
 pub mod fault;
 pub mod fleet;
+pub mod hosts;
 pub mod limit;
 pub mod measure;
 pub mod members;

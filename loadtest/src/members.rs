@@ -1,12 +1,13 @@
-//! Asks Chancery's nodes for their resources and usage, at the start and the end of a measurement.
+//! Asks Chancery's nodes for their resources and usage, at the start and the end of a step.
 
 use std::collections::BTreeMap;
 
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
-use chancery_api::chancery::inspect::v1::{GetActivityRequest, Usage};
+use chancery_api::chancery::inspect::v1::{GetActivityRequest, NodeReport};
 use chancery_base::environment::Stopwatch;
 use futures::future::select_ok;
 use serde::{Deserialize, Serialize};
+use tonic::Status;
 
 use crate::target::{Target, within};
 
@@ -29,17 +30,70 @@ pub struct Member {
     pub rate_limited_calls: u64,
     /// How often a call waited for a signing key.
     pub signing_waits: u64,
+    /// Servers before 0.6.0 do not report them.
+    pub connections: Option<Connections>,
 }
 
-/// The usage from now until `end`. Nodes that stopped or restarted meanwhile are left out.
-pub async fn measure(cluster: usize, target: &Target, end: impl Future) -> Vec<Member> {
+/// The connections of a node's agent port.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Connections {
+    /// Those that were open at the end.
+    pub open: u64,
+    /// The most that the node admits.
+    pub limit: u64,
+    /// What determines the limit, such as `memory`.
+    pub limited_by: String,
+    /// Refused connections, by the configuration key of the limit that they met.
+    pub refused: BTreeMap<String, u64>,
+}
+
+/// Runs `step`, and also returns the usage during it. Nodes that stopped or restarted meanwhile are
+/// left out.
+pub async fn measure<T>(
+    cluster: usize,
+    target: &Target,
+    step: impl Future<Output = T>,
+) -> (T, Vec<Member>) {
     let clock = Stopwatch::start();
-    let mut first = ask(target).await;
-    end.await;
+    let first = ask(target).await.unwrap_or_default();
+    let result = step.await;
     let seconds = clock.elapsed().as_secs_f64();
-    let member = |(id, now): (u64, Usage)| {
-        let then = first.remove(&id)?;
-        (then.started_at == now.started_at).then(|| Member {
+    let last = ask(target).await.unwrap_or_default();
+    let members = last.into_iter().filter_map(|now| {
+        let then = first.iter().find(|then| then.node_id == now.node_id)?;
+        Member::between(cluster, then, now, seconds)
+    });
+    (result, members.collect())
+}
+
+/// The reports of the nodes that answer. Each node answers for all; it asks them all, because
+/// `--exec` may have stopped one.
+pub(crate) async fn ask(target: &Target) -> Result<Vec<NodeReport>, Status> {
+    let calls = target.admins.iter().map(|admin| {
+        let mut client = InspectClient::new(admin.channel.clone());
+        Box::pin(async move { within(client.get_activity(GetActivityRequest {})).await })
+    });
+    Ok(select_ok(calls).await?.0.into_inner().nodes)
+}
+
+impl Member {
+    fn between(cluster: usize, first: &NodeReport, last: NodeReport, seconds: f64) -> Option<Self> {
+        let (then, now) = (first.usage.as_ref()?, last.usage?);
+        let id = last.node_id;
+        let refused_before = |key: &str| first.connections.as_ref()?.refused.get(key).copied();
+        let connections = last.connections.map(|now| {
+            let refused = now.refused.into_iter().filter_map(|(key, total)| {
+                let count = total.saturating_sub(refused_before(&key).unwrap_or(0));
+                (count > 0).then_some((key, count))
+            });
+            Connections {
+                open: now.open,
+                limit: now.limit,
+                limited_by: now.limited_by,
+                refused: refused.collect(),
+            }
+        });
+        (then.started_at == now.started_at).then(|| Self {
             cluster,
             name: match cluster {
                 0 => format!("node {id}"),
@@ -53,20 +107,7 @@ pub async fn measure(cluster: usize, target: &Target, end: impl Future) -> Vec<M
                 .rate_limited_calls
                 .saturating_sub(then.rate_limited_calls),
             signing_waits: now.signing_waits.saturating_sub(then.signing_waits),
+            connections,
         })
-    };
-    ask(target).await.into_iter().filter_map(member).collect()
-}
-
-/// Each node answers for all. Asks them all, because `--exec` may have stopped one.
-async fn ask(target: &Target) -> BTreeMap<u64, Usage> {
-    let calls = target.admins.iter().map(|admin| {
-        let mut client = InspectClient::new(admin.channel.clone());
-        Box::pin(async move { within(client.get_activity(GetActivityRequest {})).await })
-    });
-    let first = select_ok(calls).await.into_iter();
-    first
-        .flat_map(|(response, _)| response.into_inner().nodes)
-        .filter_map(|node| Some((node.node_id, node.usage?)))
-        .collect()
+    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chancery_base::environment::{self, Stopwatch};
 use chancery_base::lock;
-use futures::future::{join_all, try_join_all};
+use futures::future::{join, join_all, try_join_all};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
@@ -151,7 +151,7 @@ pub async fn measure(
         .map(async |(at, fleet)| {
             ended.run_until_cancelled(sleep(timing.window.start)).await;
             let end = timeout(timing.window.end - timing.window.start, ended.cancelled());
-            members::measure(at, &fleet.target, end).await
+            members::measure(at, &fleet.target, end).await.1
         });
     // Commands may take longer than the operations, which alone are measured.
     let driven = async {
@@ -165,8 +165,9 @@ pub async fn measure(
                 on_progress(now, recorder.live(now));
             }
         };
+        let hosts = subject.record_hosts(&recorder, &clock, timing.window.end);
         let driven = tokio::select! {
-            done = try_join_all(streams) => done,
+            (done, ()) = join(try_join_all(streams), hosts) => done,
             () = stop.cancelled() => Ok(Vec::new()),
             never = watch => match never {},
         };

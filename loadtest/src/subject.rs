@@ -5,14 +5,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
+use chancery_base::environment::Stopwatch;
 use chancery_client::workload::Socket;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use crate::event::environment;
 use crate::fleet::{Fleet, connection};
+use crate::hosts::Measurement;
+use crate::measure::Recorder;
 use crate::operation::{Context, Fetch, Operation, OperationResult};
 use crate::pace::Schedule;
 use crate::process::Meter;
@@ -55,12 +59,13 @@ enum Calls {
 }
 
 impl Subject {
-    /// Prepares all streams of a scenario.
+    /// Prepares all streams of a scenario, except those of hosts.
     ///
     /// # Errors
     /// A call failed.
     pub async fn prepare(&self, scenario: &Scenario) -> Result<Vec<Task>, Status> {
         let socket = match self {
+            Self::Fleets(_) if scenario.has_hosts() => return Ok(Vec::new()),
             Self::Fleets(fleets) => return prepare_fleets(fleets, scenario).await,
             Self::Agent { socket, .. } => socket,
         };
@@ -77,6 +82,27 @@ impl Subject {
             });
         }
         Ok(tasks)
+    }
+
+    /// Records the operations of all hosts until `end` by `clock`.
+    pub async fn record_hosts(
+        &self,
+        recorder: &Arc<Recorder>,
+        clock: &Arc<Stopwatch>,
+        end: Duration,
+    ) {
+        let fleets = self.fleets();
+        let recorded = fleets.iter().enumerate().filter_map(|(at, fleet)| {
+            let before = &fleets[..at];
+            let measurement = Measurement {
+                recorder: Arc::clone(recorder),
+                clock: Arc::clone(clock),
+                first_node: before.iter().map(|fleet| fleet.target.nodes.len()).sum(),
+                first_agent: before.iter().map(|fleet| fleet.agents.len()).sum(),
+            };
+            Some(fleet.hosts.as_ref()?.record(measurement, end))
+        });
+        join_all(recorded).await;
     }
 
     /// Names of all nodes.
@@ -103,12 +129,14 @@ impl Subject {
                 version: fleet.target.version.clone(),
                 absent: fleet.target.absent.clone(),
                 members: Vec::new(),
+                limits_met: Vec::new(),
                 svid_lifetime_s: Some(fleet.svid_lifetime_s.load(Relaxed)).filter(|s| *s > 0),
             })),
             Self::Agent { version, .. } => Servers {
                 version: version.clone(),
                 absent: Vec::new(),
                 members: Vec::new(),
+                limits_met: Vec::new(),
                 svid_lifetime_s: None,
             },
         }
@@ -140,8 +168,9 @@ impl Subject {
 
     /// Renews the agents' own SVIDs until the result is dropped.
     pub fn keep_renewing(&self) -> Vec<AbortOnDropHandle<()>> {
-        // A minter is not an agent, and does not renew its SVID.
-        let fleets = self.fleets().iter().filter(|fleet| fleet.swarm.is_none());
+        // A minter is not an agent, and does not renew its SVID. Hosts renew theirs.
+        let fleets = self.fleets().iter();
+        let fleets = fleets.filter(|fleet| fleet.swarm.is_none() && fleet.hosts.is_none());
         let renewals = fleets.map(|fleet| connection::renew_forever(fleet.connections.clone()));
         renewals
             .map(tokio::spawn)
@@ -229,6 +258,6 @@ fn schedule(stream: Stream, scenario: &Scenario) -> Option<Schedule> {
             Some(Schedule::steady(arrivals, rate, warmup, scenario.duration))
         }
         Stream::Wave(_, over) => Some(Schedule::wave(scenario.agents, over)),
-        Stream::ClosedLoop(_) => None,
+        Stream::ClosedLoop(_) | Stream::OfHosts(_) => None,
     }
 }

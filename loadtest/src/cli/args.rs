@@ -14,7 +14,7 @@ use super::{Failure, USAGE};
 use crate::event::Event;
 use crate::merge::Instance;
 use crate::objective::Objective;
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, Stream};
 
 /// Kubernetes sets it in the pods of an indexed Job.
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
@@ -40,7 +40,7 @@ pub(super) enum Command {
     /// Measures a scenario
     #[command(after_help = "Examples:\n  \
         chancery-load run --scenario sign --cluster /tmp/chancery/cluster.json\n  \
-        chancery-load run --scenario steady --set agents=500 --cluster /tmp/chancery/cluster.json --report /tmp/report\n  \
+        chancery-load run --scenario hosts --set agents=5000 --cluster /tmp/chancery/cluster.json --report /tmp/report\n  \
         chancery-load run --scenario sign --context payments --context billing --slo p99=50ms\n  \
         chancery-load run --scenario workload --workload-socket /run/chancery-agent/public/api.sock")]
     Run(RunArgs),
@@ -109,6 +109,9 @@ pub(super) struct ScenarioArgs {
     /// Duration of the measurement, such as 30s
     #[arg(long, value_name = "D", value_parser = humantime::parse_duration)]
     duration: Option<Duration>,
+    /// Runs even if the servers may delete older audit events to make room for those of this run
+    #[arg(long, alias = "displaceAuditEvents")]
+    pub(super) displace_audit_events: bool,
 }
 
 #[derive(Args)]
@@ -254,12 +257,13 @@ impl CapacityArgs {
         match scenario.offered() {
             Some(rate) => Ok((scenario, rate)),
             None => {
-                let why = match scenario.is_wave() {
-                    true => "every agent performs one operation",
-                    false => "each connection calls without a pause",
+                let why = match scenario.streams().first() {
+                    Some(Stream::Wave(..)) => "every agent performs one operation",
+                    Some(Stream::OfHosts(_)) => "each host has its own schedule",
+                    _ => "each connection calls without a pause",
                 };
                 let text = format!(
-                    "scenario {} has no rate, because {why}; choose another scenario",
+                    "scenario {} has no rate, because {why}; use `chancery-load run`, or another scenario",
                     self.scenario.name
                 );
                 Err(Failure::new(USAGE, text))

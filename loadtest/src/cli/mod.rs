@@ -13,9 +13,8 @@ use std::process::ExitCode;
 use chancery_base::process::raise_open_files;
 use chancery_cli::Flags;
 use clap::{CommandFactory as _, FromArgMatches as _};
-use tokio_util::sync::CancellationToken;
 
-use crate::capacity::Search;
+use crate::capacity::{Search, StepLimits};
 use crate::compare::compare;
 use crate::fault::Fault;
 use crate::fleet::marks;
@@ -175,13 +174,10 @@ async fn measure(args: &RunArgs) -> Result<ExitCode, Failure> {
     });
     folder.as_deref().map_or(Ok(()), Report::prepare)?;
     let progress = Progress::new();
-    let session = Session {
-        found: args.servers.find(&scenario).await?,
-        name: args.scenario.name.clone(),
-        rate_given_for: args.rate.map(|_| scenario.operation),
-        instance,
-        stop: CancellationToken::new(),
-    };
+    let mut session = Session::new(&args.servers, &args.scenario, &scenario).await?;
+    session.rate_given_for = args.rate.map(|_| scenario.operation);
+    session.instance = instance;
+    session.check_audit_room(&scenario).await?;
     if let (Operation::Rekey, [target]) = (scenario.operation, session.found.targets()) {
         confirm_rotation(target, args.yes).await?;
     }
@@ -298,16 +294,11 @@ async fn capacity(args: &CapacityArgs) -> Result<ExitCode, Failure> {
     let (scenario, start) = args.scenario()?;
     args.report.as_deref().map_or(Ok(()), Report::prepare)?;
     let progress = Progress::new();
-    let session = Session {
-        found: args.servers.find(&scenario).await?,
-        name: args.scenario.name.clone(),
-        rate_given_for: Some(scenario.operation),
-        instance: None,
-        stop: CancellationToken::new(),
-    };
+    let mut session = Session::new(&args.servers, &args.scenario, &scenario).await?;
+    session.rate_given_for = Some(scenario.operation);
+    session.check_audit_room(&scenario).await?;
     let mut steps = String::new();
-    // What limited the lowest rate that failed.
-    let mut limit = ("the end of the search, before any rate failed", false);
+    let mut limits = StepLimits::default();
     let found = session.with_subject(&scenario, &progress, async |subject| {
         let (mut search, mut best) = (Search::default(), None);
         while let Some(rate) = search.next(start) {
@@ -315,10 +306,18 @@ async fn capacity(args: &CapacityArgs) -> Result<ExitCode, Failure> {
                 rate,
                 ..scenario.clone()
             };
+            if let Err(failure) = session.check_audit_room(&scenario).await {
+                if best.is_none() {
+                    return Err(failure);
+                }
+                steps.push_str(&format!("skipped at {rate:>8.1}: {}\n", failure.text));
+                limits.end_search("the room in the audit log, which ended the search");
+                break;
+            }
             let step = session.measure(subject, &scenario, &[], None, &progress);
             let (mut report, _) = match step.await {
                 _ if session.stop.is_cancelled() => {
-                    limit = ("a signal, which stopped the search", false);
+                    limits.end_search("a signal, which stopped the search");
                     break;
                 }
                 measured => measured?,
@@ -329,10 +328,9 @@ async fn capacity(args: &CapacityArgs) -> Result<ExitCode, Failure> {
             let word = if is_kept { "kept  " } else { "broken" };
             steps.push_str(&format!("{word} at {rate:>9.1}: {headline}\n"));
             search.note(rate, is_kept);
+            limits.note(rate, is_kept, report.limit(1));
             if is_kept {
                 best = Some(report);
-            } else {
-                limit = report.limit(1);
             }
         }
         Ok(best)
@@ -361,13 +359,20 @@ async fn capacity(args: &CapacityArgs) -> Result<ExitCode, Failure> {
         })
     };
     let steps = format!("{warnings}\n{steps}");
-    let (why, is_capacity) = limit;
+    let (limit, others) = limits.conclude();
     let Some(mut best) = best else {
+        let why = limit.text();
+        let others: String = others
+            .iter()
+            .map(|t| format!("also limited {t}\n"))
+            .collect();
         print(&format!(
-            "{name}: no rate keeps the objective\n{steps}\nlimited by: {why}\n"
+            "{name}: no rate keeps the objective\n{steps}\nlimited by: {why}\n{others}"
         ))?;
         return Ok(exit(Problem::Missed.exit_code()));
     };
+    let is_capacity = limit.is_capacity();
+    best.servers.limits_met.extend(others);
     best.add_sizing(limit);
     let written = args.report.as_ref().map(|folder| best.write(folder));
     let rate = best.scenario.rate;

@@ -66,6 +66,11 @@ impl Found {
 }
 
 impl ServerArgs {
+    /// Whether all clusters are those of `deploy/local/up`.
+    pub(super) fn are_for_development(&self) -> bool {
+        !self.cluster.is_empty() && self.context.is_empty()
+    }
+
     /// Checks that the flags fit the scenario, and connects to the servers.
     pub(super) async fn find(&self, scenario: &Scenario) -> Result<Found, Failure> {
         if scenario.calls_workload_api() {

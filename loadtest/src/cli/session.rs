@@ -1,19 +1,23 @@
 //! Creates the fleets for one or more measurements, and always removes them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use chancery_base::lock;
 use chancery_base::stop_signals::StopSignals;
 use futures::future::{join_all, try_join_all};
 use tokio_util::sync::CancellationToken;
 
+use super::args::ScenarioArgs;
 use super::progress::Progress;
-use super::servers::Found;
+use super::servers::{Found, ServerArgs};
 use super::{FAILURE, Failure};
+use crate::audit::{AuditRisk, check_room};
 use crate::event::Event;
 use crate::fault::Fault;
 use crate::fleet::{Cleanup, Fleet};
+use crate::members;
 use crate::merge::{Histograms, Instance};
-use crate::report::{Machine, Report, Servers, Source};
+use crate::report::{Limit, Machine, Report, Servers, Source};
 use crate::run::measure;
 use crate::scenario::{Operation, Scenario};
 use crate::subject::Subject;
@@ -29,9 +33,62 @@ pub(super) struct Session {
     pub(super) instance: Option<Instance>,
     /// Cancelled by Ctrl-C and other signals.
     pub(super) stop: CancellationToken,
+    may_displace_audit_events: bool,
+    is_for_development: bool,
+    /// The limits that the servers met during the set-up.
+    limits_met: Mutex<Vec<String>>,
 }
 
 impl Session {
+    /// Connects to the servers. Nothing is created on them yet.
+    pub(super) async fn new(
+        servers: &ServerArgs,
+        args: &ScenarioArgs,
+        scenario: &Scenario,
+    ) -> Result<Self, Failure> {
+        Ok(Self {
+            found: servers.find(scenario).await?,
+            name: args.name.clone(),
+            rate_given_for: None,
+            instance: None,
+            stop: CancellationToken::new(),
+            may_displace_audit_events: args.displace_audit_events,
+            is_for_development: servers.are_for_development(),
+            limits_met: Mutex::default(),
+        })
+    }
+
+    /// Fails if a run may make the servers delete audit events, unless the user has allowed that.
+    pub(super) async fn check_audit_room(&self, scenario: &Scenario) -> Result<(), Failure> {
+        if self.may_displace_audit_events {
+            return Ok(());
+        }
+        let refusal =
+            |risk: &AuditRisk| format!("{risk}. To run it anyway, add --displace-audit-events");
+        if scenario.audiences == 0 && scenario.operations().contains(&Operation::FetchJwt) {
+            return Err(Failure::new(FAILURE, refusal(&AuditRisk::BehindAgent)));
+        }
+        let instances = self.instance.map_or(1, |instance| instance.count);
+        let targets = self.found.targets();
+        for target in targets {
+            let risk = match check_room(target, scenario, instances).await {
+                Ok(()) => continue,
+                // Developers compare with older releases, on clusters that exist only for that.
+                Err(AuditRisk::NotReported) if self.is_for_development => continue,
+                Err(risk) => risk,
+            };
+            let mut text = refusal(&risk);
+            if targets.len() > 1 {
+                text = format!("{}: {text}", target.nodes[0].name);
+            }
+            return Err(match risk {
+                AuditRisk::Unreadable(status) => failure(&Fault::of(&status), &text),
+                _ => Failure::new(FAILURE, text),
+            });
+        }
+        Ok(())
+    }
+
     /// Runs `work` with a new fleet in each cluster, and then removes the fleets from the servers.
     /// Also returns what could not be removed.
     pub(super) async fn with_subject<T>(
@@ -56,7 +113,11 @@ impl Session {
             }
             let tell = |what, done, of| progress.step(what, done, of);
             let fleets = clusters().map(async |(target, cleanup)| {
-                let fleet = Fleet::set_up(target, scenario, cleanup, &tell).await;
+                let set_up = Fleet::set_up(target, scenario, cleanup, &tell);
+                let (fleet, members) = members::measure(0, target, set_up).await;
+                let limits = Limit::settings(&members, scenario.agents as u64).into_iter();
+                let limits = limits.map(|limit| format!("in the set-up: {}", limit.text()));
+                lock(&self.limits_met).extend(limits);
                 fleet.map(Arc::new).map_err(|error| match targets.len() {
                     1 => failure(&error.fault, &error),
                     _ => failure(&error.fault, &format!("{}: {error}", target.nodes[0].name)),
@@ -74,6 +135,10 @@ impl Session {
         match done {
             Ok(done) => Ok((done, left.collect())),
             Err(mut failure) => {
+                let limits = lock(&self.limits_met);
+                failure
+                    .text
+                    .extend(limits.iter().map(|limit| format!("; limited {limit}")));
                 failure.text.extend(left.map(|left| format!("; {left}")));
                 Err(failure)
             }
@@ -124,6 +189,7 @@ impl Session {
             is_rate_given: self.rate_given_for == Some(scenario.operation),
             servers: Servers {
                 members,
+                limits_met: lock(&self.limits_met).clone(),
                 ..subject.servers()
             },
             machine: Machine::own(),

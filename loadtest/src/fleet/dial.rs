@@ -20,8 +20,8 @@ use tonic::transport::{Channel, Endpoint, Uri};
 /// Time limit for a connection, TLS handshake included. It is long, because a server accepts a
 /// large fleet one by one, and callers have their own timeouts.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval and timeout of HTTP/2 pings, as in Chancery's agent. Without them a connection to a
-/// server that hangs would never close.
+/// Interval and timeout of HTTP/2 pings. Without them a connection to a server that hangs would never
+/// close. They are longer than an agent's, because these connections measure overloaded servers.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 

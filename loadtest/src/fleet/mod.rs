@@ -27,6 +27,7 @@ use chancery_client::wire;
 use tonic::Status;
 
 use crate::fault::Fault;
+use crate::hosts::Hosts;
 use crate::scenario::{Scenario, Sources};
 use crate::target::Target;
 pub use batch::Batch;
@@ -64,6 +65,8 @@ pub struct Fleet {
     pub names: Names,
     /// If the scenario has a swarm, all connections are those of its minter.
     pub swarm: Option<Swarm>,
+    /// If the scenario has hosts, they make the calls of the agents, and `connections` stay closed.
+    pub hosts: Option<Hosts>,
     /// Longest lifetime of the SVIDs that the measurement has received, in seconds; 0 before the first.
     pub svid_lifetime_s: AtomicI64,
 }

@@ -140,7 +140,7 @@ pub(super) fn algorithm(key_type: KeyType) -> &'static rcgen::SignatureAlgorithm
     }
 }
 
-pub(super) fn no_key(error: &rcgen::Error) -> Status {
+pub(crate) fn no_key(error: &rcgen::Error) -> Status {
     Status::internal(format!("cannot generate a key: {error}"))
 }
 

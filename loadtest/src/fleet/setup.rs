@@ -18,11 +18,15 @@ use super::{
     Agent, AgentConnection, CertificateRequests, Cleanup, Fleet, Names, Swarm, create, dial, tokens,
 };
 use crate::fault::Fault;
+use crate::hosts::Hosts;
 use crate::scenario::Scenario;
 use crate::target::Target;
 
 /// Concurrent calls.
 const CALLS: usize = 16;
+/// Concurrent attestations of hosts that have their own addresses. Many share a write, but a server
+/// takes only 256 handshakes at a time.
+const HOST_ATTESTATIONS: usize = 64;
 /// Entries created by one call.
 const BATCH: usize = 100;
 /// Time limit for one step of one agent.
@@ -83,6 +87,7 @@ impl Fleet {
                 cleanup: Arc::clone(cleanup),
                 names,
                 swarm: Some(swarm),
+                hosts: None,
                 svid_lifetime_s: 0.into(),
             });
         }
@@ -95,11 +100,15 @@ impl Fleet {
         let attested = stream::iter(tokens)
             .enumerate()
             .map(|(number, token)| connect_agent(target, &names, cleanup, number, token));
+        let at_once = match scenario.has_hosts() && names.has_addresses {
+            true => HOST_ATTESTATIONS,
+            false => CALLS,
+        };
         let attested = counted(
             "agents attested",
             connections,
             report_progress,
-            attested.buffered(CALLS),
+            attested.buffered(at_once),
         );
         let connections: Vec<Arc<AgentConnection>> =
             attested.await.map_err(failed("attesting agents"))?;
@@ -140,7 +149,7 @@ impl Fleet {
             });
         let agents: Vec<_> = agents.collect();
 
-        if scenario.workloads > 0 {
+        if scenario.workloads > 0 && !scenario.has_hosts() {
             let waits = stream::iter(&connections)
                 .enumerate()
                 .map(|(at, connection)| {
@@ -155,7 +164,7 @@ impl Fleet {
             );
             let _: Vec<()> = waits.await.map_err(failed("waiting for entries"))?;
         }
-        Ok(Self {
+        let mut fleet = Self {
             target: Arc::clone(target),
             agents,
             connections,
@@ -163,8 +172,14 @@ impl Fleet {
             cleanup: Arc::clone(cleanup),
             names,
             swarm: None,
+            hosts: None,
             svid_lifetime_s: 0.into(),
-        })
+        };
+        if scenario.has_hosts() {
+            let hosts = Hosts::start(&fleet, scenario, report_progress).await;
+            fleet.hosts = Some(hosts.map_err(failed("starting hosts"))?);
+        }
+        Ok(fleet)
     }
 }
 

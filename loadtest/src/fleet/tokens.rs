@@ -34,8 +34,8 @@ pub(crate) async fn plan(
     let tokens: Vec<_> = (0..count).map(|_| names.host(&uuid_v4())).collect();
     let mut records = Vec::new();
     // SPIRE cannot delete tokens.
-    let is_chancery = target.version.iter().any(|v| v.starts_with("Chancery"));
-    for tokens in tokens.chunks(IDS_PER_ENTRY).filter(|_| is_chancery) {
+    let batches = tokens.chunks(IDS_PER_ENTRY);
+    for tokens in batches.filter(|_| target.is_chancery()) {
         let mut entry = names.entry(agent_id(target, &names.host("none")), "join-tokens");
         entry.selectors.extend(tokens.iter().map(|token| Selector {
             r#type: SELECTOR.into(),

@@ -2,7 +2,9 @@ use tonic::Status;
 
 use super::*;
 use crate::measure::{Recorder, Sample};
+use crate::members::{Connections, Member};
 use crate::process::Meter;
+use crate::report::Limit;
 use crate::report::Machine;
 use crate::scenario::Scenario;
 
@@ -159,7 +161,7 @@ fn parse_of_damaged_histograms_names_the_problem() {
 fn served_report() -> Report {
     let (mut report, _) = measure(0, 1, &[(0, 0, 10, false); 300]);
     report.scenario = Scenario::default();
-    report.servers.members = vec![crate::members::Member {
+    report.servers.members = vec![Member {
         cores: 2,
         memory_limit_bytes: 4 << 30,
         ..Default::default()
@@ -172,7 +174,7 @@ fn limit_names_the_cause_and_whether_it_is_the_capacity() {
     let check = |report: &Report, words, is_capacity| {
         let limit = report.limit(1);
         assert!(
-            limit.0.contains(words) && limit.1 == is_capacity,
+            limit.text().contains(words) && limit.is_capacity() == is_capacity,
             "{limit:?}"
         );
     };
@@ -189,7 +191,7 @@ fn limit_names_the_cause_and_whether_it_is_the_capacity() {
     check(&report, "HSM", true);
     report.processes[0].cpu_s = 3.0 * report.machine.cores as f64;
     check(&report, "runs chancery-load", false);
-    assert!(report.limit(2).1, "two machines are half idle");
+    assert!(report.limit(2).is_capacity(), "two machines are half idle");
     report.servers.members[0].busy_cores = 1.7;
     check(&report, "processors of a node", true);
     report.errors = measure(0, 1, &[(0, 0, 10, true); 30]).0.errors;
@@ -198,22 +200,98 @@ fn limit_names_the_cause_and_whether_it_is_the_capacity() {
     check(&report, "failed operations", false);
     report.servers.members[0].rate_limited_calls = 30;
     check(&report, "rate limit", false);
+    let refused = &mut report.servers.members[0]
+        .connections
+        .insert(connections(50))
+        .refused;
+    refused.insert("api.max_connections".into(), 1);
+    check(
+        &report,
+        "limit of connections (50, derived from their memory)",
+        false,
+    );
+}
+
+fn connections(limit: u64) -> Connections {
+    Connections {
+        limit,
+        limited_by: "memory".into(),
+        ..Connections::default()
+    }
+}
+
+/// The estimate for a run whose nodes have these limits of connections.
+fn estimate(mut report: Report, limits: &[u64], limit: Limit) -> String {
+    let node = |limit: &u64| Member {
+        connections: Some(connections(*limit)),
+        ..report.servers.members[0].clone()
+    };
+    report.servers.members = limits.iter().map(node).collect();
+    report.servers.svid_lifetime_s = Some(3600);
+    report.add_sizing(limit);
+    report.estimate.unwrap()
 }
 
 #[test]
-fn add_sizing_is_bounded_by_rate_and_memory() {
-    for (batch, is_capacity, start) in [
-        (1, false, "at least 40000 "),
-        (10, true, "about 400000 "),
-        (100, false, "about 1000000 "),
+fn add_sizing_of_signing_is_bounded_by_rate_connections_and_memory() {
+    use crate::scenario::Api::{Chancery, Spire};
+    let (served, busy) = (Limit::Other(""), Limit::Capacity(""));
+    for (api, batch, limits, limit, start) in [
+        (
+            Chancery,
+            1,
+            &[49_152][..],
+            &served,
+            "the signing of at least 8100 hosts with 5 ",
+        ),
+        (Chancery, 1, &[49_152], &busy, "at most 8100 "),
+        (Chancery, 1, &[50], &served, "at most 40 "),
+        (
+            Chancery,
+            100,
+            &[10_000, 30_000, 20_000],
+            &served,
+            "at most 24000 ",
+        ),
+        (
+            Spire,
+            100,
+            &[10_000, 30_000, 20_000],
+            &served,
+            "at most 8000 ",
+        ),
+        (Chancery, 100, &[900_000; 3], &served, "at most 78000 "),
     ] {
         let mut report = served_report();
+        report.scenario.api = api;
         report.scenario.batch = batch;
-        report.scenario.ttl = Duration::from_hours(720);
-        report.servers.svid_lifetime_s = Some(3600);
-        report.add_sizing(("", is_capacity));
-        let estimate = report.estimate.unwrap();
+        let estimate = estimate(report, limits, limit.clone());
         assert!(estimate.starts_with(start), "{estimate}");
+    }
+}
+
+#[test]
+fn add_sizing_of_hosts_is_bounded_by_processors_connections_and_entries() {
+    for (busy_cores, workloads, start, basis) in [
+        (
+            0.5,
+            "workloads=15",
+            "at least 10000 hosts with 15 ",
+            "processors",
+        ),
+        (0.01, "workloads=1", "about 78000 ", "connections"),
+        (0.01, "workloads=100", "about 10000 ", "memory for entries"),
+    ] {
+        let mut report = served_report();
+        report.scenario = Scenario::load("hosts", &[workloads.into()]).unwrap();
+        report.agents.count = 10_000;
+        report.servers.members[0].busy_cores = busy_cores;
+        let estimate = estimate(report, &[49_152; 3], Limit::Other(""));
+        let lowest = estimate.lines().nth(1).unwrap();
+        assert!(
+            estimate.starts_with(start) && lowest.contains(&format!(" by {basis}")),
+            "{estimate}"
+        );
     }
 }
 

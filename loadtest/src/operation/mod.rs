@@ -119,6 +119,9 @@ impl Operation {
             scenario::Operation::MintWit => Self::Mint(Mint::prepare(context, Kind::Wit).await?),
             scenario::Operation::MintWag => Self::Mint(Mint::prepare(context, Kind::Wag).await?),
             scenario::Operation::Revoke => Self::Revoke(swarm::revocable(context, count).await?),
+            scenario::Operation::Hosts => {
+                return Err(Status::invalid_argument("hosts have their own schedules"));
+            }
             scenario::Operation::Workload
             | scenario::Operation::FetchX509
             | scenario::Operation::FetchJwt => {

@@ -97,8 +97,11 @@ impl Report {
         let used = outcome.servers.iter().chain([&outcome.own]).cloned();
         let cpu_s: f64 = outcome.servers.iter().map(|server| server.cpu_s).sum();
         let metered = outcome.metered.as_secs_f64();
-        let cpu_ms = (!outcome.servers.is_empty() && rate > 0.0 && metered > 0.0)
-            .then(|| cpu_s * 1000.0 / metered / rate);
+        let cpu_ms = |per_second: f64| {
+            (!outcome.servers.is_empty() && per_second > 0.0 && metered > 0.0)
+                .then(|| cpu_s * 1000.0 / metered / per_second)
+        };
+        let cpu_ms_per_host_hour = cpu_ms(agents.count as f64 / 3600.0);
         let mut report = Self {
             format: FORMAT,
             version: env!("CARGO_PKG_VERSION").into(),
@@ -115,7 +118,9 @@ impl Report {
             agents,
             errors: errors(outcome),
             processes: used.collect(),
-            cpu_ms_per_operation: cpu_ms,
+            // Most of a host's cost is between its operations.
+            cpu_ms_per_operation: cpu_ms(rate).filter(|_| !scenario.has_hosts()),
+            cpu_ms_per_host_hour: cpu_ms_per_host_hour.filter(|_| scenario.has_hosts()),
             pause_max_ms: millis(measured.pause_max),
             percentiles: percentiles(&latency),
             served: Served::new(&latency, all.due, total.failed),
@@ -128,6 +133,7 @@ impl Report {
             tables: Vec::new(),
             objectives: Default::default(),
             limited_by: None,
+            hosts: None,
             workloads: None,
             estimate: None,
             verdict,

@@ -5,13 +5,15 @@
 //! | `build`, `curve`, `served` | calculates the figures |
 //! | `rollout` | the hosts, shares and SVIDs of a rollout |
 //! | `swarm` | joins the phases of a swarm, with their targets |
-//! | `sizing` | what limited the run, and the number of workloads |
+//! | `limit` | what limited the run |
+//! | `sizing` | the number of hosts that the servers carry |
 //! | `table` | text for a terminal |
 //! | `page` | a web page in one file |
 //! | `machine` | describes the machine |
 
 mod build;
 mod curve;
+mod limit;
 mod machine;
 mod page;
 mod rollout;
@@ -31,6 +33,7 @@ use crate::members::Member;
 use crate::scenario::{Operation, Scenario};
 use crate::verdict::Verdict;
 pub use build::Source;
+pub use limit::Limit;
 pub use machine::Machine;
 pub use rollout::Rollout;
 pub use served::Served;
@@ -88,6 +91,8 @@ pub struct Report {
     pub processes: Vec<Used>,
     /// Processor time of all servers per successful operation, in milliseconds.
     pub cpu_ms_per_operation: Option<f64>,
+    /// Only with hosts: processor time of all servers per host and hour, in milliseconds.
+    pub cpu_ms_per_host_hour: Option<f64>,
     /// Longest time without a successful operation, in milliseconds.
     pub pause_max_ms: f64,
     /// Percentiles of the latency: a part from 0 to 1, and milliseconds.
@@ -113,9 +118,11 @@ pub struct Report {
     pub objectives: BTreeMap<String, bool>,
     /// What limited the run.
     pub limited_by: Option<String>,
-    /// About how many workloads the servers carry.
+    /// About how many hosts the servers carry.
+    pub hosts: Option<u64>,
+    /// The workloads of those hosts.
     pub workloads: Option<u64>,
-    /// That number with its assumptions.
+    /// The number of hosts with its assumptions.
     pub estimate: Option<String>,
 }
 
@@ -138,6 +145,9 @@ pub struct Servers {
     /// What the nodes report about themselves.
     #[serde(default)]
     pub members: Vec<Member>,
+    /// Limits that they met in other steps than this measurement, each with its step.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub limits_met: Vec<String>,
     /// Lifetime of the SVIDs that they issued, in seconds. It can be shorter than the requested one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub svid_lifetime_s: Option<i64>,
@@ -149,7 +159,9 @@ impl Servers {
         let (mut versions, mut absent) = (BTreeSet::new(), Vec::new());
         let mut members = Vec::new();
         let mut lifetimes = Vec::new();
+        let mut limits_met = BTreeSet::new();
         for group in groups {
+            limits_met.extend(group.limits_met);
             lifetimes.extend(group.svid_lifetime_s);
             // The instances of a run have asked the same nodes.
             members = std::cmp::max_by_key(members, group.members, Vec::len);
@@ -164,6 +176,7 @@ impl Servers {
             version: versions.into_iter().reduce(|all, next| all + "; " + &next),
             absent,
             members,
+            limits_met: limits_met.into_iter().collect(),
             svid_lifetime_s: lifetimes.into_iter().min(),
         }
     }

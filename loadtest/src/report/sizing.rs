@@ -1,113 +1,72 @@
-//! The end of a report: what limited the run, and how many workloads the servers carry.
+//! The end of a report: how many hosts the servers carry. `docs/guides/capacity.md` has the same
+//! assumptions.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use super::Report;
-use super::build::STARVED;
+use super::{Limit, Report};
 use crate::members::Member;
-use crate::scenario::Operation;
+use crate::scenario::{Api, Operation};
 
-/// Processors limit a run if they are busy for this part of the time.
-const BUSY: f64 = 0.8;
-/// Errors that more processors would not prevent.
-const REJECTED: [&str; 4] = [
-    "InvalidArgument",
-    "NotFound",
-    "PermissionDenied",
-    "Unimplemented",
-];
-/// These three are the assumptions of `docs/guides/capacity.md`.
+/// Part of an SVID's lifetime after which agents renew it.
 const RENEWED_AFTER: f64 = 0.45;
+/// Part of the processors that normal load may use.
 const LOAD_SHARE: f64 = 0.25;
-const BYTES_PER_WORKLOAD: u64 = 4096;
+/// Part of the limit of connections at which servers warn.
+const CONNECTION_SHARE: f64 = 0.8;
+/// Servers allow 64 KiB for a connection, in three quarters of their memory.
+const MEMORY_PER_CONNECTION: f64 = 65_536.0 / 0.75;
+/// That leaves a quarter for entries, at 1 KiB each.
+const MEMORY_PER_WORKLOAD: f64 = 4096.0;
+
+/// The number of hosts that one resource allows.
+struct Bound {
+    hosts: f64,
+    /// False if the run did not reach the limit of this resource.
+    is_exact: bool,
+    basis: String,
+}
 
 impl Report {
-    /// What limited this run, and whether that was the servers' capacity. `machines` ran its instances.
-    pub fn limit(&self, machines: usize) -> (&'static str, bool) {
-        let members = &self.servers.members;
-        let share = |count: fn(&Member) -> u64| {
-            members.iter().map(|m| count(m) as f64).sum::<f64>() / self.served.due.max(1) as f64
-        };
-        let was_refused = self.errors.iter().any(|e| e.message.contains("rate limit"));
-        let is_busy = |node: &Member| node.busy_cores >= BUSY * node.cores as f64;
-        let local = self.processes.iter().filter(|used| !used.is_remote);
-        let local_cores = local.map(|used| used.cpu_s).sum::<f64>() / self.measured_s;
-        let has_kept_up = self.offered.is_some_and(|due| self.all.rate >= 0.9 * due);
-        let not_capacity = if was_refused || share(|m| m.rate_limited_calls) > 0.01 {
-            "a rate limit of the servers, not their capacity; exempt this machine by `ratelimit.rules`"
-        } else if self.has_rejections() {
-            "failed operations"
-        } else if members.iter().any(is_busy) {
-            return ("the processors of a node", true);
-        } else if local_cores >= BUSY * self.machine.cores as f64 * machines as f64 {
-            "the processors of the machine that runs chancery-load; use a separate or larger one"
-        } else if has_kept_up && self.all.failed == 0 && self.verdict.problems.is_empty() {
-            "the offered load, which was served; `chancery-load capacity` finds the highest rate"
-        } else if self.verdict.warnings.iter().any(|w| w.starts_with(STARVED)) {
-            "chancery-load, which began operations late; use a separate or larger machine"
-        } else if share(|m| m.signing_waits) > 0.5 * self.scenario.batch as f64 {
-            return ("the queue for signatures (HSM or processors)", true);
-        } else if self.served.not_begun > self.all.failed {
-            "the setting `in_flight`, which is too low for this rate and latency"
-        } else if self.all.failed > 0 {
-            "failed operations"
-        } else if members.is_empty() {
-            "unknown, because only Chancery's nodes report their usage"
-        } else {
-            "waiting, as for the network, disks or polls; no node had busy processors"
-        };
-        (not_capacity, false)
-    }
-
-    /// Whether over a twentieth of the operations failed for a reason that load does not explain.
-    fn has_rejections(&self) -> bool {
-        let rejected = self
-            .errors
-            .iter()
-            .filter(|e| REJECTED.iter().any(|code| e.code.starts_with(code)));
-        rejected.map(|e| e.count).sum::<u64>() > self.served.due / 20
-    }
-
-    /// Adds the result of [`Self::limit`] and the number of workloads.
-    pub fn add_sizing(&mut self, (limit, is_capacity): (&str, bool)) {
-        self.limited_by = Some(limit.to_owned());
-        let scenario = &self.scenario;
-        let load = match scenario.operation {
-            Operation::Sign => "X.509-SVID, and agents do not poll",
-            Operation::Jwt => "JWT-SVID, and no agent polls",
-            Operation::Steady => "X.509-SVID, beside the other calls",
-            _ => return,
-        };
-        let is_jwt = scenario.operation == Operation::Jwt;
-        let batch = if is_jwt { 1 } else { scenario.batch };
-        // The first operation of `steady` is `sign`.
-        let ([signing, ..], []) = (&self.operations[..], &self.verdict.problems[..]) else {
+    /// Adds the result of [`Self::limit`] and the number of hosts.
+    pub fn add_sizing(&mut self, limit: Limit) {
+        self.limited_by = Some(limit.text().to_owned());
+        if !self.verdict.problems.is_empty() {
             return;
-        };
-        let Some(ttl) = self.servers.svid_lifetime_s else {
-            return;
-        };
-        let rate = signing.rate * batch as f64;
-        let mut count = (rate * LOAD_SHARE * RENEWED_AFTER * ttl as f64) as u64;
-        let mut bound = if is_capacity { "about" } else { "at least" };
-        let mut basis =
-            format!("normal load is a quarter of the measured {rate:.0} SVIDs a second");
-        let members = self.servers.members.iter();
-        let clusters = BTreeSet::from_iter(members.clone().map(|node| node.cluster)).len() as u64;
-        let fitting = members.map(|node| node.memory_limit_bytes / BYTES_PER_WORKLOAD);
-        let fitting = fitting.min().unwrap_or(0).saturating_mul(clusters);
-        if fitting > 0 && fitting < count {
-            count = fitting;
-            bound = "about";
-            basis = "each needs 4 KiB of the smallest node's memory, which runs out first".into();
         }
-        // Only two digits are significant.
-        count -= count % 10_u64.pow(count.max(10).ilog10() - 1);
-        self.workloads = Some(count);
-        self.estimate = Some(format!(
-            "{bound} {count} workloads, if each has one {load}; \
-             that SVID lasts {ttl} s and is renewed after 45 % of that; and {basis}"
-        ));
+        let measured = match self.scenario.operation {
+            Operation::Hosts => self.bound_by_processors(),
+            Operation::Sign | Operation::Jwt | Operation::Steady => self.bound_by_signing(&limit),
+            _ => None,
+        };
+        let Some(measured) = measured else { return };
+        let mut bounds = vec![measured];
+        bounds.extend(self.bound_by_connections());
+        bounds.extend(self.bounds_by_memory());
+        bounds.sort_by(|a, b| a.hosts.total_cmp(&b.hosts));
+        // Signing is only a part of what a host costs.
+        let is_whole = !matches!(self.scenario.operation, Operation::Sign | Operation::Jwt);
+        let words = match (is_whole, bounds[0].is_exact) {
+            (true, true) => "about",
+            (true, false) => "at least",
+            (false, true) => "at most",
+            (false, false) => "the signing of at least",
+        };
+        let hosts = rounded(bounds[0].hosts);
+        let each = self.scenario.workloads;
+        let mut estimate = format!("{words} {hosts} hosts with {each} workloads each:");
+        for bound in &bounds {
+            estimate += &format!("\n  {} by {}", rounded(bound.hosts), bound.basis);
+        }
+        if self.bound_by_connections().is_none() {
+            estimate +=
+                "\n  the servers do not report their limit of connections, which may be lower";
+        }
+        if !is_whole {
+            estimate += "\n  the scenario `hosts` also measures what connections and renewals of agents cost";
+        }
+        self.hosts = Some(hosts);
+        self.workloads = Some(hosts.saturating_mul(each as u64));
+        self.estimate = Some(estimate);
     }
 
     /// The last lines for a terminal.
@@ -116,16 +75,150 @@ impl Report {
         for node in &self.servers.members {
             let [used, all] = [node.memory_bytes >> 20, node.memory_limit_bytes >> 20];
             text += &format!(
-                "{} used {:.2} of {} processors and {used} of {all} MiB\n",
+                "{} used {:.2} of {} processors and {used} of {all} MiB",
                 node.name, node.busy_cores, node.cores
             );
+            let connections = node.connections.iter();
+            text.extend(
+                connections.map(|c| format!(", with {} of {} connections", c.open, c.limit)),
+            );
+            text += "\n";
         }
         for (objective, is_met) in &self.objectives {
             let result = if *is_met { "met" } else { "not met" };
             text += &format!("objective {objective}: {result}\n");
         }
         text.extend(self.limited_by.iter().map(|t| format!("limited by: {t}\n")));
+        let others = self.servers.limits_met.iter();
+        text.extend(others.map(|t| format!("also limited {t}\n")));
         text.extend(self.estimate.iter().map(|t| format!("carries {t}\n")));
         text
     }
+
+    /// A lower bound, because the busiest node's time includes what it needs without hosts.
+    fn bound_by_processors(&self) -> Option<Bound> {
+        let members = self.servers.members.iter();
+        let busy = members.map(|node| node.busy_cores / node.cores as f64);
+        let busy = busy.reduce(f64::max).filter(|busy| *busy > 0.0)?;
+        Some(Bound {
+            hosts: self.agents.count as f64 * LOAD_SHARE / busy,
+            is_exact: false,
+            basis: format!(
+                "processors, if normal load uses a quarter of them; {} hosts used {:.1} % of the busiest node's",
+                self.agents.count,
+                100.0 * busy
+            ),
+        })
+    }
+
+    fn bound_by_signing(&self, limit: &Limit) -> Option<Bound> {
+        let (kind, batch) = match self.scenario.operation {
+            Operation::Jwt => ("JWT-SVID", 1),
+            _ => ("X.509-SVID", self.scenario.batch),
+        };
+        // The first operation of `steady` is `sign`.
+        let rate = self.operations.first()?.rate * batch as f64;
+        let ttl = self.servers.svid_lifetime_s?;
+        Some(Bound {
+            hosts: rate * LOAD_SHARE * RENEWED_AFTER * ttl as f64 / self.scenario.workloads as f64,
+            is_exact: limit.is_capacity(),
+            basis: format!(
+                "signing, if normal load is a quarter of the measured {rate:.0} SVIDs a second, \
+                 and each workload has one {kind} of {ttl} s that is renewed after 45 % of that"
+            ),
+        })
+    }
+
+    fn bound_by_connections(&self) -> Option<Bound> {
+        let hosts = self.connected(|node| Some(node.connections.as_ref()?.limit as f64))?;
+        let limits = self.servers.members.iter();
+        let limits = limits.filter_map(|node| node.connections.as_ref());
+        let lowest = limits.min_by_key(|connections| connections.limit)?;
+        Some(Bound {
+            hosts,
+            is_exact: true,
+            basis: format!(
+                "connections, at 80 % of the limit of {} ({}), {}",
+                lowest.limit,
+                lowest.limited_by,
+                self.connection_rule()
+            ),
+        })
+    }
+
+    fn bounds_by_memory(&self) -> impl Iterator<Item = Bound> {
+        let memory = |node: &Member| Some(node.memory_limit_bytes as f64).filter(|b| *b > 0.0);
+        let per_host = MEMORY_PER_WORKLOAD * self.scenario.workloads as f64;
+        let of_entries = self.sum_of_clusters(memory, |sizes| sizes[0] / per_host);
+        let of_connections = self.connected(|node| Some(memory(node)? / MEMORY_PER_CONNECTION));
+        // A derived limit of connections already has this bound.
+        let by_connections = self.bound_by_connections().map(|bound| bound.hosts);
+        let of_connections =
+            of_connections.filter(|hosts| by_connections.is_none_or(|limit| *hosts < 0.99 * limit));
+        let bounds = [
+            (of_entries, "entries, at 1 KiB each in a quarter"),
+            (
+                of_connections,
+                "connections, at 64 KiB each in three quarters",
+            ),
+        ];
+        bounds.into_iter().filter_map(|(hosts, what)| {
+            Some(Bound {
+                hosts: hosts?,
+                is_exact: true,
+                basis: format!("memory for {what} of it"),
+            })
+        })
+    }
+
+    /// The hosts that can connect without a warning, if a node takes `limit` connections.
+    fn connected(&self, limit: impl Fn(&Member) -> Option<f64>) -> Option<f64> {
+        let hosts = self.sum_of_clusters(limit, |limits| match limits {
+            [remaining @ .., _] if !remaining.is_empty() && self.has_one_connection() => {
+                remaining.iter().sum()
+            }
+            _ => limits[0],
+        });
+        Some(CONNECTION_SHARE * hosts?)
+    }
+
+    /// Whether the scenario stands for `chancery-agent`.
+    fn has_one_connection(&self) -> bool {
+        self.scenario.has_hosts() || self.scenario.api == Api::Chancery
+    }
+
+    fn connection_rule(&self) -> &'static str {
+        match self.servers.members.len() {
+            1 => "with one server",
+            _ if self.has_one_connection() => "after the loss of one server",
+            _ => "since SPIRE's agent connects to every server",
+        }
+    }
+
+    /// `of_cluster` receives the values of a cluster's nodes in ascending order, at least one.
+    /// `None` unless every node has a value.
+    fn sum_of_clusters(
+        &self,
+        of_node: impl Fn(&Member) -> Option<f64>,
+        of_cluster: impl Fn(&[f64]) -> f64,
+    ) -> Option<f64> {
+        let mut clusters = BTreeMap::<_, Vec<_>>::new();
+        for node in &self.servers.members {
+            clusters
+                .entry(node.cluster)
+                .or_default()
+                .push(of_node(node)?);
+        }
+        let hosts = clusters.into_values().map(|mut values| {
+            values.sort_by(f64::total_cmp);
+            of_cluster(&values)
+        });
+        hosts.reduce(|sum, hosts| sum + hosts)
+    }
+}
+
+/// Rounds down to two significant digits.
+fn rounded(hosts: f64) -> u64 {
+    let hosts = hosts as u64;
+    hosts - hosts % 10_u64.pow(hosts.max(10).ilog10() - 1)
 }

@@ -167,6 +167,13 @@ fn facts(report: &Report) -> Vec<(String, String)> {
             ),
         );
     }
+    if let Some(cpu) = report.cpu_ms_per_host_hour {
+        let time = duration(cpu);
+        tell(
+            "cost",
+            format!("{time} of the servers' processor time for each host and hour"),
+        );
+    }
     for used in &report.processes {
         let memory = used.memory_max_bytes >> 20;
         tell(

@@ -14,7 +14,8 @@ pub use load::ScenarioError;
 pub use validate::Stream;
 
 /// Names and texts of the built-in scenarios.
-pub const BUILT_IN: [(&str, &str); 15] = [
+pub const BUILT_IN: [(&str, &str); 16] = [
+    ("hosts", include_str!("../../scenarios/hosts.toml")),
     ("sign", include_str!("../../scenarios/sign.toml")),
     ("jwt", include_str!("../../scenarios/jwt.toml")),
     ("attest", include_str!("../../scenarios/attest.toml")),
@@ -32,7 +33,10 @@ pub const BUILT_IN: [(&str, &str); 15] = [
     ("workload", include_str!("../../scenarios/workload.toml")),
 ];
 
-/// The operation of the agents; `steady`, `rollout` and `workload` are mixes of others.
+/// The streams of [`Operation::Hosts`].
+pub const HOST_OPERATIONS: [Operation; 3] = [Operation::Sign, Operation::Renew, Operation::Sync];
+
+/// The operation of the agents; `hosts`, `steady`, `rollout` and `workload` are mixes of others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Operation {
@@ -58,8 +62,10 @@ pub enum Operation {
     Return,
     /// Replaces all SVIDs after their authority was tainted.
     Rekey,
-    /// The normal load of an idle fleet.
+    /// The normal load of an idle fleet of SPIRE's agents.
     Steady,
+    /// The same of `chancery-agent`s, each on its own schedule.
+    Hosts,
     /// Mints X.509 identities of a swarm. `run` adds the other [phases](Scenario::phases).
     Swarm,
     /// Mints X.509 identities of a swarm as fast as possible.
@@ -94,6 +100,7 @@ impl Operation {
             Self::Return => "return",
             Self::Rekey => "rekey",
             Self::Steady => "steady",
+            Self::Hosts => "hosts",
             Self::Swarm => "swarm",
             Self::MintX509 => "mint-x509",
             Self::MintWit => "mint-wit",

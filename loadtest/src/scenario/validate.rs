@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Attestor, Operation, Scenario};
+use super::{Attestor, HOST_OPERATIONS, Operation, Scenario};
 
 /// Part of an SVID's lifetime after which agents renew it.
 const RENEWED_AFTER: f64 = 0.5;
@@ -25,15 +25,18 @@ pub enum Stream {
     Wave(Operation, Duration),
     /// One operation after the other on each connection.
     ClosedLoop(Operation),
+    /// Each host performs it when its own schedule says so.
+    OfHosts(Operation),
 }
 
 impl Stream {
     /// Its operation.
     pub fn operation(self) -> Operation {
         match self {
-            Self::Rate(operation, _) | Self::Wave(operation, _) | Self::ClosedLoop(operation) => {
-                operation
-            }
+            Self::Rate(operation, _)
+            | Self::Wave(operation, _)
+            | Self::ClosedLoop(operation)
+            | Self::OfHosts(operation) => operation,
         }
     }
 }
@@ -51,7 +54,7 @@ impl Scenario {
         let day = second * 86_400;
         let is_derived = matches!(
             self.operation,
-            Operation::Steady | Operation::Return | Operation::Rekey
+            Operation::Steady | Operation::Hosts | Operation::Return | Operation::Rekey
         ) || self.is_closed_loop();
         hold(
             self.rate.is_finite()
@@ -62,6 +65,14 @@ impl Scenario {
         hold(
             !self.is_wave() || self.rate == 0.0,
             "`rate` must not be set: every agent performs one operation; set `agents` instead",
+        );
+        hold(
+            !self.has_hosts() || self.rate == 0.0 && self.connections == 0,
+            "`rate` and `connections` must not be set: each host has its own schedule and connection; set `agents` instead",
+        );
+        hold(
+            !self.has_hosts() || self.ttl >= second * 10,
+            "`ttl` must be at least 10s: it decides how often hosts renew their SVIDs",
         );
         hold(
             (second..=day).contains(&self.duration),
@@ -179,6 +190,11 @@ impl Scenario {
         matches!(self.operation, Operation::Return | Operation::Rekey)
     }
 
+    /// Whether the agents are [hosts](crate::hosts) with their own schedules.
+    pub fn has_hosts(&self) -> bool {
+        self.operation == Operation::Hosts
+    }
+
     /// Whether new hosts attest as fast as possible, beside the agents' calls.
     pub fn is_rollout(&self) -> bool {
         self.operation == Operation::Rollout
@@ -240,6 +256,7 @@ impl Scenario {
                 | Operation::Return
                 | Operation::Rekey
                 | Operation::Steady
+                | Operation::Hosts
                 | Operation::Rollout
         )
     }
@@ -250,6 +267,7 @@ impl Scenario {
             Operation::Return => vec![Stream::Wave(Operation::Return, self.within)],
             Operation::Rekey => vec![Stream::Wave(Operation::Rekey, Duration::ZERO)],
             Operation::Steady => self.steady(),
+            Operation::Hosts => HOST_OPERATIONS.map(Stream::OfHosts).into(),
             Operation::Rollout => vec![
                 Stream::ClosedLoop(Operation::Attest),
                 Stream::Rate(Operation::Sign, self.rate),
@@ -287,11 +305,11 @@ impl Scenario {
             .into()
     }
 
-    /// Operations a second of all streams; `None` for a wave or a closed loop.
+    /// Operations a second of all streams; `None` if the scenario has no rate.
     pub fn offered(&self) -> Option<f64> {
         let rates = self.streams().into_iter().map(|stream| match stream {
             Stream::Rate(_, rate) => Some(rate),
-            Stream::Wave(..) | Stream::ClosedLoop(_) => None,
+            Stream::Wave(..) | Stream::ClosedLoop(_) | Stream::OfHosts(_) => None,
         });
         rates.sum()
     }

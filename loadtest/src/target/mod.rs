@@ -158,6 +158,11 @@ impl Target {
         &self.admins[number % self.admins.len()]
     }
 
+    /// Whether the servers are Chancery's.
+    pub fn is_chancery(&self) -> bool {
+        self.version.iter().any(|v| v.starts_with("Chancery"))
+    }
+
     /// Whether agents can use their own source addresses.
     pub fn is_on_loopback(&self) -> bool {
         let all = |node: &Node| node.address.ip().is_loopback() && node.address.is_ipv4();

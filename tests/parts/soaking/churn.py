@@ -37,7 +37,10 @@ class Load(Client):
             target = ["--workload-socket", self.agent.socket]
         else:
             target = [word for node in self.agent.cluster.nodes for word in ("--server", node.api, "--admin-socket", node.socket)]
-        run(self.agent.version.folder / "chancery-load", "run", "--threads=1", "--duration=20s", "--set=agents=20", "--scenario", *scenario, *target)
+        program = self.agent.version.folder / "chancery-load"
+        # Servers of the last release may not report the room in their audit logs.
+        target += [flag for flag in ["--displace-audit-events"] if flag in run(program, "run", "--help")]
+        run(program, "run", "--threads=1", "--duration=20s", "--set=agents=20", "--scenario", *scenario, *target)
 
 
 class Administrator(Client):

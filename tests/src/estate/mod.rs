@@ -210,6 +210,7 @@ pub async fn measure(size: Size) -> anyhow::Result<Measurement> {
             version: root_target.version.clone(),
             absent: Vec::new(),
             members: Vec::new(),
+            limits_met: Vec::new(),
         },
         outcome: phases.outcome(nodes.map(|node| node.name.clone()).collect()),
     };

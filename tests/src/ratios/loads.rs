@@ -114,6 +114,7 @@ impl Loads {
         command
             .args(["run", "--scenario", scenario, "--cluster"])
             .arg(&self.file)
+            .arg("--displace-audit-events")
             .arg("--report")
             .arg(folder.path())
             .stdin(Stdio::null());

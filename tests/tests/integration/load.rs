@@ -3,6 +3,7 @@
 
 mod distributed;
 mod estate;
+mod fleet;
 mod hosts;
 mod in_use;
 
@@ -308,6 +309,8 @@ async fn run_swarm(cluster: &Cluster) -> anyhow::Result<(String, Value)> {
     for change in ["limit_duration=20ms", "bulk_batch=5", "revoke_rate=10"] {
         command.args(["--set", change]);
     }
+    // At the highest rate that the check assumes, a small disk has too little room.
+    command.arg("--displace-audit-events");
     let output = command.arg("--report").arg(reports.path()).output()?;
     check_output(&output, 0, "targets met, no errors").with_context(|| cluster.logs())?;
     let admin = connect_admin(&cluster.nodes()[0].admin_socket).await?;

@@ -151,6 +151,8 @@ async fn load_workload_measures_both_methods_of_an_agent_against_objectives() ->
         "--slo",
         "errors=0%",
     ];
+    check_output(&workload(&flags)?, 1, "add --displace-audit-events")?;
+    let flags = [&flags[..], &["--displace-audit-events"]].concat();
     check_output(&workload(&flags)?, 0, "workload: ")?;
     let report = Report::read(dir.path())?;
     let done: Vec<_> = report
