@@ -75,7 +75,7 @@ use self::cluster::Cluster;
 pub(crate) use self::data_dir::{LockedDataDir, QUARANTINE, lock_data_dir};
 pub use self::data_dir::{SetAside, init_cluster, set_aside};
 use self::departments::{spawn_department_tasks, verifier};
-use self::founding::{announce_start, found_cluster};
+use self::founding::{announce_start, found_cluster, wait_until_founded};
 use self::host::Host;
 use self::issuance::Issuance;
 pub(crate) use self::kubernetes::SEALED_KEYS;
@@ -285,6 +285,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     plugins.serve(&parts, &mut tasks);
 
     // Agents and administrators: last, because their calls need all of the above.
+    wait_until_founded(&parts).await;
     serve_status(&parts, ports.status, &stop_api, &mut tasks).context("metrics.tls")?;
     start_platforms(&parts, &mut tasks)?;
     let api = Api::new(

@@ -17,6 +17,8 @@ use super::parts::Parts;
 
 /// Pause between attempts while the founder elects itself.
 const FOUND_PAUSE: Duration = Duration::from_millis(50);
+/// How long the API waits for the cluster to be founded. After that, `status` must be able to say what is wrong.
+const FOUND_WAIT: Duration = Duration::from_secs(5);
 /// Pause between attempts while the leader is unreachable.
 const ANNOUNCE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -47,6 +49,21 @@ pub(super) async fn found_cluster(
         config.data_dir.clone(),
     ));
     Ok(())
+}
+
+/// A call that arrived earlier would find no cluster, and its write would be refused.
+pub(super) async fn wait_until_founded(parts: &Parts) {
+    let registry = parts.cluster.state.registry();
+    let founded = async {
+        loop {
+            let applied = registry.applied_index();
+            if parts.node.record.founded || registry.read().cluster().is_founded() {
+                return;
+            }
+            registry.wait_applied(applied + 1).await;
+        }
+    };
+    let _ = tokio::time::timeout(FOUND_WAIT, founded).await;
 }
 
 /// The configured scope. By default nodes share authorities if their key backend allows it.

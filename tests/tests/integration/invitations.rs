@@ -38,3 +38,8 @@ fn join_department_without_its_first_parent_server_uses_the_later_ones() -> anyh
 fn run_by_spire_names_accepts_open_files_and_serves_ipv6() -> anyhow::Result<()> {
     run("spire_names")
 }
+
+#[test]
+fn invite_host_at_the_first_start_is_not_aborted() -> anyhow::Result<()> {
+    run("first_start")
+}

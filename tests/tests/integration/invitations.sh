@@ -248,4 +248,15 @@ CONF
     eventually prints socket_exposed chancery-agent healthcheck -verbose -socketPath sockets/api.sock
 }
 
+first_start() {
+    set_up 1 init -trustDomain example.org
+    launch 1
+    # Without a pause, so that a call arrives as soon as the server takes any.
+    until at 1 invite host web >out 2>&1; do
+        fails grep Aborted out
+        test "$SECONDS" -lt 120
+    done
+    prints "$S/web" at 1 invite list
+}
+
 "$1"
