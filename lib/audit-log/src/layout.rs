@@ -161,16 +161,32 @@ impl SegmentDir {
 
     fn read_bundle_start(&self, number: u64, limit: u64, buffer: &mut Vec<u8>) -> io::Result<bool> {
         let full = self.bundle_path(number, WIDTH);
-        if read_into(&full, limit, buffer)? {
+        let has_full = read_into(&full, limit, buffer)?;
+        if has_full && buffer.len() as u64 == limit {
             return Ok(true);
         }
         let partial = if_found(fs::read_dir(full.with_extension("p")))?;
         let names = partial.into_iter().flatten().flatten();
         let widths = names.filter_map(|item| item.file_name().to_str()?.parse::<u8>().ok());
-        match widths.max() {
-            Some(width) => read_into(&self.bundle_path(number, width.into()), limit, buffer),
-            None => Ok(false),
+        let Some(widest) = widths
+            .max()
+            .map(|width| self.bundle_path(number, width.into()))
+        else {
+            return Ok(has_full);
+        };
+        if !has_full {
+            return read_into(&widest, limit, buffer);
         }
+        // A finished segment has only the partial file. A copy that was refreshed without deleting files
+        // also has the other one, from when the segment was shorter.
+        let mut longer = Vec::new();
+        if fs::metadata(&widest).is_ok_and(|found| found.len() > buffer.len() as u64)
+            && read_into(&widest, limit, &mut longer)?
+            && longer.starts_with(buffer)
+        {
+            *buffer = longer;
+        }
+        Ok(true)
     }
 
     /// Time of the first event of a bundle.

@@ -252,3 +252,19 @@ proptest! {
         prop_assert!(cursor.to_json().len() < 250, "{}", cursor.to_json());
     }
 }
+
+#[test]
+fn copy_that_was_refreshed_without_deleting_has_the_later_events() {
+    let home = Home::new();
+    let log = home.log(1, LogName::Admin);
+    log.append(at(0), &svids(1..4)).unwrap();
+    log.sign().unwrap();
+    let open = home.segments()[0].bundle_path(0, crate::merkle::WIDTH);
+    let stale = std::fs::read(&open).unwrap();
+    log.append(at(1), &svids(4..7)).unwrap();
+    log.finish_segment().unwrap();
+    std::fs::write(&open, stale).unwrap();
+
+    assert_eq!(home.having("spiffe://a.org/w/").len(), 6);
+    assert_eq!(home.problems(), Vec::<String>::new());
+}

@@ -154,10 +154,11 @@ fn remove_torn_end(segment: &Segment) -> io::Result<u64> {
         let Some(file) = if_found(File::options().write(true).open(&path))? else {
             break;
         };
-        removed += file.metadata()?.len().saturating_sub(keep);
+        let length = file.metadata()?.len();
+        removed += length.saturating_sub(keep);
         match std::mem::take(&mut keep) {
             0 => fs::remove_file(&path)?,
-            keep => file.set_len(keep)?,
+            keep => file.set_len(keep.min(length))?,
         }
     }
     Ok(removed)
