@@ -365,6 +365,7 @@ impl<'a> Conversion<'a> {
             | Table::BundleAuthorities
             | Table::Holders
             | Table::Children
+            | Table::RetiredClusters
             | Table::Swarms
             | Table::SwarmQuotas
             | Table::RevocationPath
@@ -417,6 +418,7 @@ impl<'a> Conversion<'a> {
             successor: node_id,
             keys_adopted: false,
             returns_allowed: false,
+            is_drill: beginning.keys == KeptKeys::NoneForDrill,
         };
         cluster.past_epochs.push(past.clone());
         let kept_from = cluster.past_epochs.len().saturating_sub(PastEpoch::KEPT);

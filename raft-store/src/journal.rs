@@ -394,6 +394,7 @@ impl Scope {
             | Table::NodeTokens
             | Table::TokenLogins
             | Table::Children
+            | Table::RetiredClusters
             | Table::Swarms
             | Table::Departments
             | Table::Bindings

@@ -51,7 +51,7 @@ pub use self::invitation::{Invitation, Invited};
 pub use self::lock::{Lock, LockKind, LockOwner};
 pub use self::login::{LoginAttempt, LoginRefused, TokenLogin};
 pub use self::nested::{
-    BundleBounds, Child, ChildStanding, Succession, TrustedRoots, UpstreamSeen,
+    BundleBounds, Child, ChildStanding, RetiredCluster, Succession, TrustedRoots, UpstreamSeen,
 };
 pub use self::origin::{ClosedOrigin, Origin, OriginKind};
 pub use self::policy::Policy;

@@ -132,6 +132,8 @@ pub enum Table {
     HostGroups = 49,
     /// [`crate::model::FormerEntry`] by parent path, a zero byte, and the entry's sequence and revision.
     FormerEntries = 50,
+    /// [`crate::model::RetiredCluster`] by cluster id.
+    RetiredClusters = 51,
 }
 
 /// Names of the single rows of [`Table::Meta`].
@@ -159,7 +161,7 @@ impl Table {
 
     /// Table and record key of a row key; `None` if this version does not know the table.
     pub fn of(row_key: &[u8]) -> Option<(Self, &[u8])> {
-        const ALL: [Table; 44] = [
+        const ALL: [Table; 45] = [
             Table::Meta,
             Table::Entries,
             Table::EntrySequence,
@@ -204,6 +206,7 @@ impl Table {
             Table::Rotations,
             Table::HostGroups,
             Table::FormerEntries,
+            Table::RetiredClusters,
         ];
         let (tag, key) = row_key.split_first()?;
         ALL.into_iter().find(|t| *t as u8 == *tag).map(|t| (t, key))

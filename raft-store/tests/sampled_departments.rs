@@ -40,6 +40,7 @@ fn department() -> Department {
         revision: 3,
         created_at: 1_800_000_000,
         created_at_millis: 0,
+        cluster_ids: Vec::new(),
         page_key: vec![1; 32],
         enrolled: vec!["e1".into()],
         withdrawn_bundle: Some(bundle()),

@@ -6,8 +6,9 @@ use chancery_raft_store::command::{
     ReportStolenServer, SetHostGroup, SetParentToken, Vouch,
 };
 use chancery_raft_store::model::{
-    Agent, Child, Creator, DownstreamMember, FormerEntry, HostGroup, Invitation, JoinToken, Lock,
-    Member, NameClaim, NodeToken, OwedRotation, PendingSvid, Person, Rotations, Selector, SignIn,
+    Agent, Child, Creator, Department, DownstreamMember, FormerEntry, HostGroup, Invitation,
+    JoinToken, Lock, Member, NameClaim, NodeToken, OwedRotation, PendingSvid, Person,
+    RetiredCluster, Rotations, Selector, SignIn,
 };
 
 use crate::samples::{Sample, message};
@@ -125,6 +126,22 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         (
             "record-host-group",
             message(HostGroup { path: "/g".into() }),
+        ),
+        (
+            "record-retired-cluster",
+            message(RetiredCluster {
+                cluster_id: "c".into(),
+                department: "d".into(),
+                retired_at: 1,
+                with_successors: true,
+            }),
+        ),
+        (
+            "record-department-with-cluster-ids",
+            message(Department {
+                cluster_ids: vec!["c".into()],
+                ..Default::default()
+            }),
         ),
         ("record-former-entry", message(former)),
         ("record-join-token-with-name", message(token)),

@@ -38,8 +38,8 @@ pub struct Joiner {
     wait: Duration,
     /// The agent that this host is, or was.
     agent_id: String,
-    /// This server belongs to a cluster already.
-    pub is_member: bool,
+    /// If this server belongs to a cluster already: the earlier IDs of that cluster, and then its present one.
+    pub cluster_ids: Vec<String>,
 }
 
 impl Joiner {
@@ -52,7 +52,7 @@ impl Joiner {
             id,
             wait: machine.wait,
             agent_id: String::new(),
-            is_member: false,
+            cluster_ids: Vec::new(),
         }
     }
 
@@ -126,7 +126,8 @@ impl Joiner {
             dry_run,
             addresses: self.line.addresses.clone(),
             agent_id: self.agent_id.clone(),
-            is_member: self.is_member,
+            is_member: !self.cluster_ids.is_empty(),
+            cluster_ids: self.cluster_ids.clone(),
             ..Default::default()
         }
     }

@@ -7,12 +7,12 @@
 
 use std::collections::BTreeSet;
 
-use super::Ruling;
 use super::bundle::named;
+use super::{Ruling, retirement};
 use crate::command::{NoteChild, Outcome, PruneChildren, Refusal, RetireChild};
 use crate::model::{
     AuditCheckpoint, AuthorityKind, AuthorityStatus, BundleAuthority, Child, ChildStanding,
-    Department, TrustedRoots,
+    Department, PastEpoch, TrustedRoots,
 };
 use crate::store::StoreError;
 use crate::view::Txn;
@@ -51,9 +51,22 @@ pub(super) fn note(txn: &mut Txn<'_>, command: &NoteChild) -> Ruling {
         .as_ref()
         .map_or(ChildStanding::Current, Child::standing);
     if let Some(succession) = &command.succession {
+        let past_ids = &succession.past_cluster_ids;
+        if past_ids.len() > PastEpoch::KEPT
+            || past_ids.iter().any(|id| id.len() > Child::TEXT_BYTES_MAX)
+        {
+            return Ok(Err(Refusal::Malformed));
+        }
+        if retirement::is_retired(txn, &reported.cluster_id, past_ids)? {
+            return Ok(Err(Refusal::ClusterRetired));
+        }
         let recorded = txn.children_of(&reported.path)?;
         let others;
         (standing, others) = succession.decide(reported, &Vec::from_iter(&recorded), now);
+        let replaces = others
+            .iter()
+            .any(|(_, next)| *next == ChildStanding::Retired);
+        retirement::note_cluster(txn, reported, past_ids, replaces)?;
         for (other, standing) in others {
             set_standing(txn, other, standing)?;
         }
@@ -243,7 +256,7 @@ fn keys_of(
 }
 
 /// A retired cluster loses its enrolled servers, and its keys, which this returns.
-fn set_standing(
+pub(super) fn set_standing(
     txn: &mut Txn<'_>,
     child: &Child,
     standing: ChildStanding,
@@ -257,6 +270,7 @@ fn set_standing(
     if standing != ChildStanding::Retired {
         return Ok(Vec::new());
     }
+    retirement::retire_one(txn, child)?;
     if let Some(mut department) = txn.department(
         child
             .path
@@ -285,6 +299,9 @@ fn set_standing(
 pub(super) fn counts(txn: &Txn<'_>, path: &str, cluster_id: &str) -> Result<bool, StoreError> {
     if cluster_id.is_empty() || !txn.is_upgraded()? {
         return Ok(true);
+    }
+    if retirement::is_retired(txn, cluster_id, &[])? {
+        return Ok(false);
     }
     Ok(match txn.child(path, cluster_id)? {
         Some(child) if child.is_of_department() => child.is_current(),

@@ -4,7 +4,7 @@ use chancery_identity::swarm::is_within;
 
 use super::agent::{self, token_of_agent};
 use super::confine::{Confinement, Stop};
-use super::{Ruling, child, creator, entry, federation};
+use super::{Ruling, child, creator, entry, federation, retirement};
 use crate::command::{
     AgentPath, Breach, DepartmentName, EnrolDepartment, Outcome, Refusal, Rule, UpdateDepartment,
 };
@@ -53,6 +53,7 @@ pub(super) fn create(txn: &mut Txn<'_>, draft: &Department) -> Ruling {
         created_at_millis,
         enrolled: Vec::new(),
         withdrawn_bundle: None,
+        cluster_ids: Vec::new(),
         ..draft.clone()
     });
     Ok(Ok(Outcome::default()))
@@ -109,6 +110,9 @@ pub(super) fn delete(txn: &mut Txn<'_>, command: &DepartmentName) -> Ruling {
         {
             return Ok(Err(Refusal::DepartmentAttached));
         }
+    }
+    if txn.is_upgraded()? {
+        retirement::retire_all(txn, &department)?;
     }
     txn.forget_deleted_entries()?;
     for id in &department.enrolled {

@@ -28,6 +28,7 @@ mod login;
 pub mod member;
 mod narrowing;
 mod origin;
+mod retirement;
 mod returns;
 mod revocation;
 mod rotation;

@@ -4,12 +4,12 @@
 //! enter the Raft log: the first node of the new cluster applies them before it starts.
 
 use super::narrowing::{Bound, DefaultTtls};
-use super::{agent, department, federation, host, lock, revocation};
+use super::{agent, department, federation, host, lock, retirement, revocation};
 use crate::command::{
     Actor, AgentPath, AuthorityName, Command, DeleteSwarm, DepartmentName, ImportBan,
     WithdrawRevocation,
 };
-use crate::model::{Authority, AuthorityKind, AuthorityStatus, Binding, Lock};
+use crate::model::{Authority, AuthorityKind, AuthorityStatus, Binding, Lock, RetiredCluster};
 use crate::store::StoreError;
 use crate::view::{Table, Txn};
 
@@ -48,6 +48,8 @@ pub enum Withdrawal {
     Suspend(DepartmentName),
     /// Ends a suspension.
     Resume(DepartmentName),
+    /// Retires a department's cluster.
+    RetireCluster(RetiredCluster),
     /// The key of an authority may be stolen.
     MarkCompromised(AuthorityName),
     /// Revokes an authority, whatever its status is.
@@ -159,6 +161,7 @@ impl Withdrawal {
             Self::Suspend(name) | Self::Resume(name) => {
                 let _ = department::suspend(txn, name, !self.is_lift())?;
             }
+            Self::RetireCluster(retired) => retirement::repeat(txn, retired)?,
             Self::MarkCompromised(name) | Self::Revoke(name) => {
                 self.change_authorities(txn, name)?
             }
@@ -241,7 +244,7 @@ pub(super) fn count(
     actor: Option<&Actor>,
     command: &Command,
 ) -> Result<(), StoreError> {
-    const GIVE_ACCESS: [Table; 9] = [
+    const GIVE_ACCESS: [Table; 10] = [
         Table::Entries,
         Table::Agents,
         Table::Bindings,
@@ -251,6 +254,7 @@ pub(super) fn count(
         Table::FederatedBundles,
         Table::Relationships,
         Table::HostGroups,
+        Table::RetiredClusters,
     ];
     let may_withdraw = match command {
         Command::RevokeInSwarm(revoke) => revoke.minter.is_empty(),
@@ -263,6 +267,7 @@ pub(super) fn count(
         | Command::DeleteRelationships(_)
         | Command::DeleteSwarm(_)
         | Command::ImportBan(_)
+        | Command::RetireChild(_)
         | Command::SetFederatedBundles(_)
         | Command::SetHostGroup(_)
         | Command::SuspendDepartment(_)

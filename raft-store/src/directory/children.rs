@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Directory;
-use crate::model::{Agent, Authority, AuthorityKind, Child, Department, DownstreamCa};
+use crate::model::{
+    Agent, Authority, AuthorityKind, Child, Department, DownstreamCa, RetiredCluster,
+};
 
 /// The downstream servers that may still trust a root, by the paths of their SPIFFE IDs.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -30,6 +32,15 @@ impl Directory {
             .range(prefix.clone()..)
             .take_while(move |(key, _)| key.starts_with(&prefix))
             .map(|(_, child)| &**child)
+    }
+
+    /// The record that refuses the cluster with this ID and these earlier IDs.
+    pub fn retirement_of(&self, id: &str, past_ids: &[String]) -> Option<&RetiredCluster> {
+        let mut past = past_ids
+            .iter()
+            .filter_map(|id| self.retired_clusters.get(id));
+        let own = self.retired_clusters.get(id);
+        own.or_else(|| past.find(|past| past.with_successors))
     }
 
     /// The agents of a department's servers.

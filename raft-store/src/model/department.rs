@@ -44,6 +44,10 @@ pub struct Department {
     /// The milliseconds within the second `created_at`; 0 in the records of older releases.
     #[prost(uint32, tag = "11")]
     pub created_at_millis: u32,
+    /// The IDs, also earlier ones, of the clusters that have reported as this department; the last
+    /// [`Self::CLUSTER_IDS_MAX`]. The record of a silent cluster is pruned, but it must be retired with the department.
+    #[prost(string, repeated, tag = "12")]
+    pub cluster_ids: Vec<String>,
 }
 
 /// Limits of a department.
@@ -76,6 +80,8 @@ pub struct Limits {
 }
 
 impl Department {
+    /// Most `cluster_ids`.
+    pub const CLUSTER_IDS_MAX: usize = 64;
     /// Most departments of a cluster.
     pub const COUNT_MAX: usize = 1_000;
     /// Most swarms that its members may create.

@@ -85,6 +85,28 @@ pub enum ChildStanding {
     Retired = 4,
 }
 
+/// A cluster of a department that is refused for good, under every SPIFFE ID. The record outlasts the department.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct RetiredCluster {
+    /// Its ID.
+    #[prost(string, tag = "1")]
+    pub cluster_id: String,
+    /// The department that it belonged to.
+    #[prost(string, tag = "2")]
+    pub department: String,
+    /// Unix seconds by the cluster clock.
+    #[prost(int64, tag = "3")]
+    pub retired_at: i64,
+    /// Clusters that are restored or recovered from it are refused too.
+    #[prost(bool, tag = "4")]
+    pub with_successors: bool,
+}
+
+impl RetiredCluster {
+    /// Records at most; the oldest ones go first.
+    pub const COUNT_MAX: usize = 10_000;
+}
+
 /// What decides whether a reporting cluster takes over from others with its SPIFFE ID.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Succession {

@@ -146,6 +146,12 @@ fn check_row(header: &Header, table: Table, key: &[u8], value: &[u8]) -> Result<
                 .as_bytes()
                 == key
         }
+        Table::RetiredClusters => {
+            message::<crate::model::RetiredCluster>(table, value)?
+                .cluster_id
+                .as_bytes()
+                == key
+        }
         Table::FormerEntries => {
             message::<crate::model::FormerEntry>(table, value)?;
             key.contains(&0)

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Table, Txn, decode, parent_key};
-use crate::model::{AuthorityKind, AuthorityStatus, Child, DownstreamCa};
+use crate::model::{AuthorityKind, AuthorityStatus, Child, DownstreamCa, RetiredCluster};
 use crate::store::StoreError;
 
 impl Txn<'_> {
@@ -38,6 +38,39 @@ impl Txn<'_> {
             .is_some()
         {
             self.remove(Table::ChildHealth, &child_key(child));
+        }
+        Ok(())
+    }
+
+    /// The record of a retired cluster.
+    pub(crate) fn retired_cluster(&self, id: &str) -> Result<Option<RetiredCluster>, StoreError> {
+        self.get(Table::RetiredClusters, id.as_bytes())
+    }
+
+    /// Records retired clusters, and forgets the oldest ones beyond the limit. It never weakens a record.
+    pub(crate) fn put_retired_clusters(
+        &mut self,
+        clusters: &[RetiredCluster],
+    ) -> Result<(), StoreError> {
+        if clusters.is_empty() {
+            return Ok(());
+        }
+        for new in clusters {
+            let known = self.retired_cluster(&new.cluster_id)?;
+            if known.is_none_or(|known| new.with_successors && !known.with_successors) {
+                self.put(Table::RetiredClusters, new.cluster_id.as_bytes(), new);
+            }
+        }
+        let mut all: Vec<RetiredCluster> =
+            self.records(Table::RetiredClusters, &[], usize::MAX / 4)?;
+        let excess = all.len().saturating_sub(RetiredCluster::COUNT_MAX);
+        all.sort_by_key(|one| one.retired_at);
+        // The date may have been set back, so the new ones are not always the last.
+        let earlier = all
+            .iter()
+            .filter(|one| clusters.iter().all(|new| new.cluster_id != one.cluster_id));
+        for oldest in earlier.take(excess) {
+            self.remove(Table::RetiredClusters, oldest.cluster_id.as_bytes());
         }
         Ok(())
     }

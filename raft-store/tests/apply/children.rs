@@ -1,12 +1,12 @@
 //! Downstream clusters: their records, and when their published keys leave the bundle.
 
 use chancery_raft_store::command::{
-    AppendBundle, AuthorityName, DepartmentName, NoteChild, PruneChildren, RecordDownstreamCa,
-    RetireChild,
+    AppendBundle, AuthorityName, DepartmentName, EnrolDepartment, NoteChild, PruneChildren,
+    RecordDownstreamCa, RetireChild,
 };
 use chancery_raft_store::model::{
-    Authority, AuthorityKind, AuthorityStatus, BundleAuthority, BundleBounds, Child, DownstreamCa,
-    Entry,
+    Authority, AuthorityKind, AuthorityStatus, BundleAuthority, BundleBounds, Child, Department,
+    DownstreamCa, Entry, RetiredCluster, Succession,
 };
 use chancery_raft_store::view::Table;
 use chancery_raft_store::{ChangeKind, Command, Directory, Refusal};
@@ -528,4 +528,116 @@ fn delete_department_removes_only_its_keys() {
         name: shop.name,
     }));
     assert_eq!(keys(&world).join(" "), "b");
+}
+
+/// Creates a department, with one enrolled server.
+fn enrol(world: &mut World, name: &str) {
+    let department = super::departments::department(name, &format!("/{name}"), "");
+    world.ok(Command::CreateDepartment(department.clone()));
+    let parent = format!("/spire/agent/join_token/{name}");
+    world.ok(Command::EnrolDepartment(EnrolDepartment {
+        name: name.into(),
+        entries: vec![Entry {
+            downstream: true,
+            ..entry(name, &parent, &department.server_path(), &["a"])
+        }],
+        ttl: 60,
+        ..EnrolDepartment::default()
+    }));
+}
+
+fn delete(world: &mut World, name: &str) {
+    world.ok(Command::DeleteDepartment(DepartmentName {
+        name: name.into(),
+    }));
+}
+
+/// The report of a department's cluster. Its own ID is the last one.
+fn report(department: &str, ids: &[&str]) -> Command {
+    let (own, past) = ids.split_last().unwrap();
+    Command::NoteChild(NoteChild {
+        child: Some(Child {
+            entry_id: department.into(),
+            ..child(&format!("{}{department}", Department::SERVERS), own)
+        }),
+        succession: Some(Succession {
+            past_cluster_ids: past.iter().map(|id| (*id).into()).collect(),
+            are_others_silent: true,
+            have_both_reported: false,
+        }),
+        ..NoteChild::default()
+    })
+}
+
+#[test]
+fn delete_department_retires_its_clusters_and_their_backups_under_every_name() {
+    let mut world = world();
+    enrol(&mut world, "shop");
+    world.ok(report("shop", &["first", "second"]));
+    // As after a month without a report.
+    world.rows.retain(|key, _| key[0] != Table::Children as u8);
+    delete(&mut world, "shop");
+    for name in ["shop", "store"] {
+        pass(&mut world, 2);
+        enrol(&mut world, name);
+        for ids in [&["second"][..], &["first"], &["first", "restored"]] {
+            assert_eq!(world.refused(report(name, ids)), Refusal::ClusterRetired);
+        }
+        let path = format!("{}{name}", Department::SERVERS);
+        assert_eq!(
+            world.refused(publish(&path, "second", "k", NOW + HOUR)),
+            Refusal::Breach
+        );
+        world.ok(report(name, &[name]));
+    }
+}
+
+#[test]
+fn delete_department_does_not_retire_the_cluster_of_another() {
+    let mut world = world();
+    enrol(&mut world, "shop");
+    enrol(&mut world, "lab");
+    world.ok(report("lab", &["of-lab"]));
+    world.ok(report("shop", &["of-lab", "of-shop"]));
+    delete(&mut world, "shop");
+    world.ok(report("lab", &["of-lab"]));
+    world.ok(report("lab", &["of-lab", "restored"]));
+}
+
+#[test]
+fn retire_child_of_a_department_spares_its_successor() {
+    let mut world = world();
+    enrol(&mut world, "shop");
+    enrol(&mut world, "lab");
+    world.ok(report("shop", &["old"]));
+    world.ok(retire(&format!("{}shop", Department::SERVERS), "old"));
+    assert_eq!(
+        world.refused(report("lab", &["old"])),
+        Refusal::ClusterRetired
+    );
+    world.ok(report("shop", &["old", "restored"]));
+}
+
+#[test]
+fn retired_clusters_beyond_the_limit_displace_the_oldest() {
+    let mut world = world();
+    for number in 0..RetiredCluster::COUNT_MAX {
+        let retired = RetiredCluster {
+            cluster_id: number.to_string(),
+            retired_at: NOW + i64::from(number != 7),
+            ..RetiredCluster::default()
+        };
+        let key = Table::RetiredClusters.key(retired.cluster_id.as_bytes());
+        world.rows.insert(key, retired.encode_to_vec());
+    }
+    enrol(&mut world, "shop");
+    world.ok(report("shop", &["new"]));
+    delete(&mut world, "shop");
+    assert_eq!(world.of(Table::RetiredClusters), RetiredCluster::COUNT_MAX);
+    let has = |id: &str| {
+        world
+            .rows
+            .contains_key(&Table::RetiredClusters.key(id.as_bytes()))
+    };
+    assert!(has("new") && !has("7"));
 }

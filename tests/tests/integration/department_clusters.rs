@@ -33,6 +33,11 @@ fn department_retire_needs_its_clusters_confirmation_or_force() -> anyhow::Resul
 }
 
 #[test]
+fn retired_cluster_and_its_backup_cannot_attach_again() -> anyhow::Result<()> {
+    run("department_clusters.sh", "stays_retired")
+}
+
+#[test]
 fn enrolment_of_another_department_is_refused() -> anyhow::Result<()> {
     run("department_clusters.sh", "wrong_enrolment")
 }

@@ -150,6 +150,46 @@ retire_while_off() {
     lacks 'shop|lab' at 1 department list
 }
 
+stays_retired() {
+    shop
+    local old
+    old=$(cluster_id 2)
+    eventually prints "$old" at 1 cluster children
+    chancery backup full -config 2/chancery.toml -directory .
+    at 1 backup save -file parent.backup
+    at 1 department retire shop -yes
+    stop 2
+    at 1 bundle show -format spiffe | grep -c '"kid"' >keys
+    at 1 invite department shop -sharedTrustDomain -count 4 >again
+    refuses "is the retired cluster $old of department shop.*set-aside" set_up 2 join <again
+
+    # Its backup is refused too, also with an enrolment file, which `join` does not check.
+    set_up 3 init -restore ./*.age -recoveryKeyFile 2.recovery-key
+    refuses "restored or recovered from the retired cluster $old" set_up 3 join <again
+    for n in 2 3; do
+        at 1 department enrol shop -sharedTrustDomain -write - >"$(sed -n 's/^enrolment_file = "\(.*\)"/\1/p' "$n/chancery.toml")"
+        launch "$n"
+        eventually grep -q "the retired cluster $old" "$n.log"
+        [ "$n" = 3 ] || refuses suspended at 2 x509 mint -spiffeID "$S/shop/late"
+        stop "$n"
+    done
+    diff keys <(at 1 bundle show -format spiffe | grep -c '"kid"')
+    lacks shop at 1 cluster children
+
+    stop 1
+    chancery cluster rejoin -config 1/chancery.toml -yes
+    prints "retired the cluster $old|deleted department shop" chancery backup restore -config 1/chancery.toml -file parent.backup
+    start 1
+    at 1 invite department shop -sharedTrustDomain >again
+    refuses "retired cluster $old" set_up 2 join <again
+
+    chancery set-aside -dir 2 -yes
+    rm 2.recovery-key
+    set_up 2 join <again
+    start 2
+    verifies 2 shop/new
+}
+
 wrong_enrolment() {
     first
     at 1 invite department lab -sharedTrustDomain | set_up 2 join

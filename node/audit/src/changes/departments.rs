@@ -1,6 +1,6 @@
 //! Departments, role bindings and sign-ins as the values of events.
 
-use chancery_raft_store::model::{Binding, Department, Estate, SignIn};
+use chancery_raft_store::model::{Binding, Department, Estate, RetiredCluster, SignIn};
 use serde_json::json;
 
 use super::describe::Named;
@@ -45,6 +45,15 @@ pub(super) fn estate(root: &str, mut estate: Estate) -> Named {
     let mut value = own.map_or(json!({}), |own| department(root, own).1);
     value["trust_domains"] = json!(estate.trust_domains().collect::<Vec<_>>());
     ("estate".to_owned(), value)
+}
+
+pub(super) fn retired_cluster(retired: RetiredCluster) -> Named {
+    let value = json!({
+        "former_department": retired.department,
+        "retired_at": retired.retired_at,
+        "with_successors": retired.with_successors,
+    });
+    (retired.cluster_id, value)
 }
 
 pub(super) fn binding(binding: Binding) -> Named {

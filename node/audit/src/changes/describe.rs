@@ -83,6 +83,9 @@ impl Describer {
             Table::Relationships => of("federation", row, relationship),
             Table::DownstreamCas => of("downstream_ca", row, |ca| self.downstream_ca(ca)),
             Table::Children => of("downstream_cluster", row, |child| self.child(child)),
+            Table::RetiredClusters => {
+                of("retired_cluster", row, super::departments::retired_cluster)
+            }
             Table::Members => of("member", row, member),
             Table::NodeTokens => of("node_token", row, node_token),
             Table::TokenLogins => of("token_login", row, token_login),

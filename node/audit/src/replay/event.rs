@@ -3,7 +3,9 @@
 use chancery_audit_log::Timestamp;
 use chancery_raft_store::apply::Withdrawal;
 use chancery_raft_store::command::{AuthorityName, DepartmentName, ImportBan};
-use chancery_raft_store::model::{AuthorityKind, Lock, LockKind, LockOwner, Origin, Selector};
+use chancery_raft_store::model::{
+    AuthorityKind, Lock, LockKind, LockOwner, Origin, RetiredCluster, Selector,
+};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -65,6 +67,12 @@ impl ChangeEvent {
             {
                 Withdrawal::Resume(department())
             }
+            "retired_cluster" if !is_deleted => Withdrawal::RetireCluster(RetiredCluster {
+                cluster_id: self.name.clone(),
+                department: self.text("former_department").to_owned(),
+                retired_at: self.number("retired_at"),
+                with_successors: self.after["with_successors"] == true,
+            }),
             "authority" if self.after["status"] == "revoked" => {
                 Withdrawal::Revoke(self.authority()?)
             }

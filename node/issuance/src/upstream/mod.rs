@@ -33,6 +33,8 @@ pub const CALL_LIMIT: Duration = Duration::from_secs(10);
 /// Metadata key with the id of the calling cluster in calls of SPIRE's methods. SPIRE servers
 /// ignore it.
 pub const CLUSTER_METADATA: &str = "chancery-cluster";
+/// The same for each id that the cluster had before a restore or a recovery.
+pub const PAST_CLUSTER_METADATA: &str = "chancery-past-cluster";
 /// Metadata key with which a caller that publishes a key asks for a response without the keys of
 /// the trust bundle. SPIRE servers ignore it.
 pub const OMIT_KEYS_METADATA: &str = "chancery-omit-keys";

@@ -13,7 +13,7 @@ use chancery_raft_store::Refusal;
 use chancery_raft_store::apply::member::VOTERS_MAX;
 use chancery_raft_store::command::EntryResult;
 use chancery_raft_store::model::Lock;
-use chancery_raft_store::model::{Department, Revocation, Swarm};
+use chancery_raft_store::model::{Department, RetiredCluster, Revocation, Swarm};
 use tonic::{Code, Status};
 
 /// The status of a refused item of a batch of entries.
@@ -22,6 +22,20 @@ pub fn of_entry(result: &EntryResult) -> Status {
         .breach
         .as_ref()
         .map_or_else(|| refused(result.refusal(), "entry"), breach_status)
+}
+
+/// Refuses the cluster `id`, which is the retired one or comes from it.
+pub fn retired_cluster(retired: &RetiredCluster, id: &str) -> Status {
+    let origin = match retired.cluster_id == id {
+        true => "is",
+        false => "was restored or recovered from",
+    };
+    Status::failed_precondition(format!(
+        "this server's cluster {origin} the retired cluster {} of department {}, and cannot attach again. To set the \
+         machine up anew, run `chancery set-aside -yes` on it (with the -dir of `join`, if you gave one), and then \
+         `chancery join` with an invitation from `chancery invite department`",
+        retired.cluster_id, retired.department
+    ))
 }
 
 /// The status of a refused command; `subject` names what it was about, such as `agent` or `entry`.

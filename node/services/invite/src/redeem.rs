@@ -10,6 +10,7 @@ use chancery_attest::origin::report_refusal;
 use chancery_base::environment::{random, uuid_v4};
 use chancery_base::host_name;
 use chancery_cluster::token::NodeToken;
+use chancery_common_services::cluster_id::check_not_retired;
 use chancery_common_services::status;
 use chancery_department::{clusters, enrol};
 use chancery_identity::id::SpiffeId;
@@ -410,6 +411,9 @@ impl InvitationsService {
             .departments()
             .get(&used.invitation.name)
             .ok_or_else(|| unusable("names a deleted department"))?;
+        if let Some((id, past_ids)) = asked.cluster_ids.split_last() {
+            check_not_retired(&directory, id, past_ids)?;
+        }
         if !is_repeat
             && !asked.is_member
             && used.invitation.naming() != Naming::Replacement

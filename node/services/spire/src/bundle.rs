@@ -123,7 +123,7 @@ impl BundleService {
         let publisher = permit(request)?.downstream();
         let publisher =
             publisher.ok_or_else(|| Status::internal("caller ID missing from request context"))?;
-        let cluster_id = cluster_of(request.metadata())?;
+        let cluster_id = cluster_of(&self.state.local(), request.metadata())?;
         let missing = || trust_domain_error::invalid(own, &format!("missing {title} authority"));
         let invalid = format!("invalid {title} authority");
         let keys = convert::jwt_authorities(&[key.ok_or_else(missing)?])

@@ -27,6 +27,7 @@ use self::draft::Draft;
 pub(super) use self::relocate::use_token;
 use super::server::errors;
 use crate::app;
+use crate::backup::ReplayReport;
 
 /// A member must be able to start while the others are down.
 const MEMBERSHIP_CHECK_LIMIT: Duration = Duration::from_secs(5);
@@ -90,7 +91,9 @@ pub(super) fn join(verb: &Join, host: &mut Host<'_>) -> anyhow::Result<()> {
     if let Ok(config) = Config::load(&path)
         && let Some(member) = membership(&config)?
     {
-        joiner.is_member = true;
+        let restored = ReplayReport::load(&config.data_dir).map(|report| report.past_cluster_ids);
+        joiner.cluster_ids = restored.unwrap_or_default();
+        joiner.cluster_ids.push(member.cluster_id.clone());
         if line.kind == "server" || has_enrolment_of(&joiner, &config) {
             if line.kind == "server" {
                 existing::cluster(machine, &member, &line)?;

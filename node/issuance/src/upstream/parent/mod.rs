@@ -23,7 +23,10 @@ use chancery_identity::id::TrustDomain;
 use tokio::sync::{mpsc, watch};
 use tonic::Request;
 
-use super::{CLUSTER_METADATA, KeysInUse, Minted, ParentSettings, Upstream, UpstreamError};
+use super::{
+    CLUSTER_METADATA, KeysInUse, Minted, PAST_CLUSTER_METADATA, ParentSettings, Upstream,
+    UpstreamError,
+};
 pub use enrolment::Enrolment;
 use identity::Identity;
 
@@ -165,13 +168,20 @@ impl Parent {
         &self.name
     }
 
-    /// Adds this cluster's id to a request.
+    /// Adds this cluster's ids to a request.
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = servers::request(message);
         // There is none before the cluster is founded.
-        let id = (self.local_cluster)().cluster_id;
+        let LocalCluster {
+            cluster_id: id,
+            past_cluster_ids,
+            ..
+        } = (self.local_cluster)();
         if let (false, Ok(id)) = (id.is_empty(), id.parse()) {
             request.metadata_mut().insert(CLUSTER_METADATA, id);
+        }
+        for id in past_cluster_ids.iter().filter_map(|id| id.parse().ok()) {
+            request.metadata_mut().append(PAST_CLUSTER_METADATA, id);
         }
         request
     }

@@ -103,6 +103,10 @@ impl ChildReport {
         &self.child.cluster_id
     }
 
+    pub(super) fn past_cluster_ids(&self) -> &[String] {
+        &self.past_cluster_ids
+    }
+
     pub(super) fn has_same_roots(&self, other: &Self) -> bool {
         self.root_ids == other.root_ids
             && self.child.trusted_roots == other.child.trusted_roots

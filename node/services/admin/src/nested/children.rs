@@ -55,11 +55,12 @@ fn child_servers(directory: &Directory, now: i64) -> BTreeMap<ChildName, ChildSe
             all.entry(name).or_default().cas.push(Arc::clone(ca));
         }
     }
-    all.retain(|_, server| {
-        server
-            .child
-            .as_ref()
-            .is_none_or(|child| child.standing() != ChildStanding::Retired)
+    all.retain(|(_, cluster_id), server| {
+        directory.retirement_of(cluster_id, &[]).is_none()
+            && server
+                .child
+                .as_ref()
+                .is_none_or(|child| child.standing() != ChildStanding::Retired)
     });
     all
 }

@@ -12,6 +12,7 @@ use chancery_admission::gate::CallAuthorization;
 use chancery_api::chancery::department::v1 as api;
 use chancery_api::chancery::department::v1::estate_server::Estate;
 use chancery_client::bundle_change::SentBundles;
+use chancery_common_services::cluster_id::check_not_retired;
 use chancery_common_services::rebalance::RebalanceTimer;
 use chancery_conditions::Scoped;
 use chancery_conditions::catalogue::departments::DEPARTMENT_BUNDLE_REFUSED;
@@ -72,6 +73,14 @@ impl Estate for NestedService {
         let first = first.map_err(|_| Status::deadline_exceeded("no first request"))??;
         let mut first = first.unwrap_or_default();
         service.state.ensure_latest().await?;
+        // The record of a new department would end the suspension of a retired cluster.
+        if let Some(own) = &first.membership {
+            check_not_retired(
+                &service.state.local(),
+                &own.cluster_id,
+                &own.past_cluster_ids,
+            )?;
+        }
         let mut stream = EstateStream {
             changes: service.child_clusters.estate_changes(),
             counted: service.child_clusters.open_estate(&path)?,

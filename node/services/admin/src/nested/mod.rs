@@ -24,6 +24,7 @@ use chancery_api::chancery::nested::v1::nested_server::Nested;
 use chancery_api::chancery::watch::v1::HeldBundles;
 use chancery_base::environment::Stopwatch;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_common_services::cluster_id::check_not_retired;
 use chancery_common_services::rebalance::Rebalance;
 use chancery_common_services::rebalance::RebalanceTimer;
 use chancery_common_services::status::refused;
@@ -98,9 +99,7 @@ impl Nested for NestedService {
         let report = ChildReport::new(&path, first)?;
         let began = Stopwatch::start();
         self.state.ensure_fresh().await?;
-        if is_retired(&self.state.local(), &path, report.cluster_id()) {
-            return Err(refused(Refusal::ClusterRetired, "cluster"));
-        }
+        check_admitted(&self.state.local(), &path, &report)?;
         // Without a quorum the bundle is sent as unconfirmed.
         let is_confirmed = self.state.barrier(BARRIER_TIMEOUT).await.is_ok();
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
@@ -214,7 +213,8 @@ impl Attachment {
         let read = |directory: &Directory| {
             // The cluster clock, as it will be when the command is applied.
             let now = own_ms.max(directory.cluster().clock_ms).div_euclid(1000);
-            (!is_retired(directory, self.stream.path(), self.report.cluster_id()))
+            check_admitted(directory, self.stream.path(), &self.report)
+                .is_ok()
                 .then(|| self.report.must_be_recorded(directory, node_id, now))
         };
         let checked = self.authorization.read(read).await.ok().flatten();
@@ -295,10 +295,16 @@ impl Attachment {
     }
 }
 
-fn is_retired(directory: &Directory, path: &str, cluster_id: &str) -> bool {
-    directory
-        .child(path, cluster_id)
-        .is_some_and(|child| child.standing() == ChildStanding::Retired)
+/// Refuses a retired cluster. One that was attached by hand is retired only under its own SPIFFE ID.
+fn check_admitted(directory: &Directory, path: &str, report: &ChildReport) -> Result<(), Status> {
+    check_not_retired(directory, report.cluster_id(), report.past_cluster_ids())?;
+    match directory
+        .child(path, report.cluster_id())
+        .map(|child| child.standing())
+    {
+        Some(ChildStanding::Retired) => Err(refused(Refusal::ClusterRetired, "cluster")),
+        _ => Ok(()),
+    }
 }
 
 fn rebalanced() -> Status {
