@@ -350,6 +350,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
     let restored = Cluster {
         past_epochs: vec![PastEpoch {
             returns_allowed: false,
+            is_drill: false,
             cluster_id: "b".into(),
             log_index: 1234,
             state_at_ms: 1_799_999_000_000,

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use chancery_audit_log::archive::{self, Archive, Copied, Piece, Wanted};
 use chancery_audit_log::read::Position;
-use chancery_audit_log::{LogName, PublicKey, SegmentName};
+use chancery_audit_log::{LogName, PublicKey, SegmentName, Writer};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
@@ -98,7 +98,7 @@ pub fn add(directory: &Path, files: &mut Files) -> io::Result<bool> {
 }
 
 /// The pieces that one server has written, in any order and with repeats.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Pieces(BTreeMap<SegmentName, BTreeSet<(u64, Vec<u8>)>>);
 
 impl Pieces {
@@ -114,16 +114,23 @@ impl Pieces {
         }
     }
 
-    /// Writes the complete segments, and the beginnings of the others, as an audit archive.
+    /// The keys that the segments name.
+    pub fn keys(&self) -> impl Iterator<Item = PublicKey> {
+        let first = self.0.values().filter_map(BTreeSet::first);
+        first.filter_map(|(_, file)| PublicKey::parse(&decode(file)?.key))
+    }
+
+    /// Writes the complete segments of the wanted nodes, and the beginnings of the others, as an audit archive.
     ///
     /// # Errors
     /// The folder cannot be written.
-    pub fn write(&self, folder: &Path) -> io::Result<()> {
+    pub fn write(&self, folder: &Path, is_wanted: impl Fn(&Writer) -> bool) -> io::Result<()> {
         for files in self.0.values() {
             let Some(segment) = join(files.iter().filter_map(|(_, file)| decode(file))) else {
                 continue;
             };
-            let Some(key) = PublicKey::parse(&segment.key) else {
+            let Some(key) = PublicKey::parse(&segment.key).filter(|key| is_wanted(&key.writer))
+            else {
                 continue;
             };
             let mut archive = Archive::open(folder, &key.writer, LogName::Admin)?;

@@ -33,6 +33,8 @@ pub struct Recovery {
     pub undo_until: Option<Timestamp>,
     /// The same for those of this actor.
     pub undo_actor: Option<String>,
+    /// Whether later events may be unreadable or unverified.
+    pub accept_incomplete_log: bool,
     /// Whether the cluster may get new roots.
     pub accept_new_roots: bool,
     /// Whether a store that has lost data is accepted.
@@ -59,6 +61,8 @@ pub(super) fn read(file: &mut ConfigFile, cluster: &Cluster) -> Option<Recovery>
     let new_recovery_key_file = file.optional("recovery.new_recovery_key_file", path(), "none",
         "If the recovery key was replaced after the backup: file with the current key, as `backup restore -newRecoveryKeyFile`. The file must exist.");
     let stolen_cluster = file.optional("recovery.stolen_cluster", text(64), "none", "Continues although the cluster with this ID still runs, as `backup restore -stolenCluster` does.");
+    let accept_incomplete_log = file.or("recovery.accept_incomplete_log", boolean(), "false",
+        "Continues although later events cannot be read or verified, as `backup restore -acceptIncompleteLog` does.");
     let accept_new_roots = file.or("recovery.accept_new_roots", boolean(), "false", "Continues without a key for a root that hosts trust, as `backup restore -acceptNewRoots` does.");
     let undo_from = file.optional("recovery.undo_from", time(), "none", "Undoes the changes from this time on, as `backup restore -undoFrom` does.");
     let undo_until = file.optional("recovery.undo_until", time(), "none", "The same as `-undoUntil`.");
@@ -79,7 +83,7 @@ pub(super) fn read(file: &mut ConfigFile, cluster: &Cluster) -> Option<Recovery>
     if !cluster.peers.contains(&node) {
         file.report(NODE, format!("is {node}, which cluster.peers does not list; the other nodes would not find it"));
     }
-    Some(Recovery { cluster_id: cluster_id?, node, backup_file, backup_address, recovery_key_file, new_recovery_key_file, stolen_cluster, undo_from, undo_until, undo_actor, accept_new_roots, short_store, audit_archive, skip_replay, other_peers })
+    Some(Recovery { cluster_id: cluster_id?, node, backup_file, backup_address, recovery_key_file, new_recovery_key_file, stolen_cluster, undo_from, undo_until, undo_actor, accept_incomplete_log, accept_new_roots, short_store, audit_archive, skip_replay, other_peers })
 }
 
 fn time() -> Type<Timestamp> {

@@ -116,7 +116,7 @@ const TABLE: &[(&str, &str, Scope, Effect)] = &[
     ("raft", "snapshot_after_entries entries_kept_after_snapshot", Node, Restart),
     ("ratelimit", "attestation signing rules", Cluster, Reload),
     ("ratelimit.rules[]", "methods callers ids per_second unlimited", Cluster, Reload),
-    ("recovery", "cluster_id node backup_file backup_address recovery_key_file new_recovery_key_file stolen_cluster short_store audit_archive skip_replay undo_from undo_until undo_actor accept_new_roots other_peers", Node, Restart),
+    ("recovery", "cluster_id node backup_file backup_address recovery_key_file new_recovery_key_file stolen_cluster short_store audit_archive skip_replay undo_from undo_until undo_actor accept_incomplete_log accept_new_roots other_peers", Node, Restart),
     ("sign_in", "default_ttl max_ttl people jobs", Cluster, Reload),
     ("sign_in.jobs[]", "name issuer audience claims", Cluster, Reload),
     ("sign_in.jobs[]", "ca_file keys_file", CaFile, Reload),

@@ -146,6 +146,7 @@ fn begin(
         let wanted = backup::Wanted {
             before_s: recovery.undo_from.map(|from| from.seconds()),
             newer_key: new_key,
+            picks_cluster: false,
         };
         let backup = Backup::open(Input::File(source), &wanted, || {
             read_key(key_file.context("a full backup needs recovery.recovery_key_file; the chart sets it from recovery.existingSecret")?)

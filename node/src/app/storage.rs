@@ -68,6 +68,7 @@ impl OpenStorage {
         let journal = storage.machine.keep_journal()?;
         crate::backup::log_migration(data_dir);
         crate::backup::log_epoch(&storage.registry, data_dir);
+        chancery_audit::copy_restored_logs(data_dir, &config.audit.directory);
         #[cfg(feature = "faults")]
         let storage = super::faults::with_faults(storage);
         Ok(Self {

@@ -1,6 +1,6 @@
 //! The checks that `init -restore`, `backup restore`, `cluster recover` and `[recovery]` share. They change nothing.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
@@ -17,6 +17,7 @@ use chancery_server_config::{Config, Recovery};
 use chancery_telemetry::rfc3339;
 use chancery_transport::{PeerKey, PeerTls};
 
+use super::admin_logs::Sent;
 use super::key_files::OpenKeys;
 use super::replay::Replay;
 use super::roots::{self, Continuation, InToken};
@@ -31,6 +32,7 @@ pub(crate) struct Options {
     pub(crate) audit_archive: Option<PathBuf>,
     pub(crate) skip_replay: bool,
     pub(crate) mistake: Mistake,
+    pub(crate) accept_incomplete_log: bool,
     pub(crate) accept_new_roots: bool,
     pub(crate) stolen_cluster: Option<String>,
     /// Peer addresses of servers that are known to have left the former cluster.
@@ -62,6 +64,7 @@ impl Options {
                 until: flags.undo_until.map(|time| time.end(now)),
                 actor: flags.undo_actor.clone(),
             },
+            accept_incomplete_log: flags.accept_incomplete_log,
             accept_new_roots: flags.accept_new_roots,
             stolen_cluster: flags.stolen_cluster.clone(),
             deciding_flags: super::repeat::deciding_flags(flags),
@@ -78,6 +81,7 @@ impl Options {
                 until: recovery.undo_until,
                 actor: recovery.undo_actor.clone(),
             },
+            accept_incomplete_log: recovery.accept_incomplete_log,
             accept_new_roots: recovery.accept_new_roots,
             stolen_cluster: recovery.stolen_cluster.clone(),
             standing_by,
@@ -91,8 +95,9 @@ impl Options {
 pub(crate) struct Candidate<'a> {
     pub(crate) baseline: Baseline<'a>,
     pub(crate) facts: Facts,
-    /// Folders with further audit logs.
-    pub(crate) logs: Vec<PathBuf>,
+    pub(super) sent: &'a Sent,
+    /// Where the backup's server had its audit log, if not in its data directory.
+    pub(super) former_audit_directory: Option<&'a Path>,
     /// The CA keys in files that the new server would have.
     pub(crate) files: &'a [&'a OpenKeys],
     pub(crate) in_token: InToken<'a>,
@@ -114,7 +119,20 @@ impl Candidate<'_> {
         if options.purpose == Purpose::Replace {
             refuse_beside_former_cluster(self.baseline, options)?;
         }
-        let mut replay = Replay::read(config, options, self.baseline, self.facts, &self.logs)?;
+        let mut replay = Replay::read(
+            config,
+            options,
+            self.baseline,
+            self.facts,
+            self.sent,
+            self.former_audit_directory,
+        )?;
+        if options.purpose == Purpose::Replace
+            && !options.skip_replay
+            && !options.accept_incomplete_log
+        {
+            replay.check_complete()?;
+        }
         let made_s = self.baseline.at_ms / 1_000;
         let is_too_new = options
             .mistake

@@ -20,7 +20,7 @@ use chancery_telemetry::rfc3339;
 use serde::{Deserialize, Serialize};
 use toml::Table;
 
-use super::admin_logs::AdminLogs;
+use super::admin_logs::Sent;
 use super::key_files::{MemoryFile, OpenKeys, read_file, read_folder};
 use super::{BackupError, Depth, Input, Wanted, from_store, input};
 
@@ -47,7 +47,7 @@ pub(crate) struct Backup {
     pub(crate) is_key_replaced: bool,
     /// What the operator should know about the choice of this backup.
     pub(crate) warnings: Vec<String>,
-    pub(super) logs: AdminLogs,
+    pub(super) logs: Sent,
     files: Files,
     state: File,
 }
@@ -229,7 +229,7 @@ impl Backup {
         );
         let mut backup = Self::new(name, files, state).with_context(|| name.to_owned())?;
         backup.bytes = u64::MAX - counted.limit();
-        backup.logs.add(&backup.files);
+        backup.logs.own.add(&backup.files);
         Ok(backup)
     }
 
@@ -337,7 +337,7 @@ impl Backup {
             key: None,
             is_key_replaced: false,
             warnings: Vec::new(),
-            logs: AdminLogs::default(),
+            logs: Sent::default(),
             manifest,
             settings,
             survey,

@@ -202,14 +202,19 @@ impl DataDir {
     }
 }
 
-/// The folders with earlier states, and then the directory itself.
-pub(super) fn states(dir: &Path) -> Result<Vec<PathBuf>, BackupError> {
-    Ok(names(dir)?
-        .into_iter()
-        .filter(|name| name.starts_with(OLD_STATE) || name.starts_with(SET_ASIDE))
-        .map(|name| dir.join(name))
-        .chain([dir.to_owned()])
-        .collect())
+/// The folders with earlier states, and then the directory itself. `set-aside` moves such folders too, into its own.
+pub(super) fn states(dir: &Path) -> Vec<PathBuf> {
+    let earlier = |dir: &Path| {
+        // A new machine has no data directory yet.
+        let mut names = names(dir).unwrap_or_default();
+        names.retain(|name| name.starts_with(OLD_STATE) || name.starts_with(SET_ASIDE));
+        Vec::from_iter(names.iter().map(|name| dir.join(name)))
+    };
+    let mut states = earlier(dir);
+    let nested = Vec::from_iter(states.iter().flat_map(|state| earlier(state)));
+    states.extend(nested);
+    states.push(dir.to_owned());
+    states
 }
 
 /// The name of the folder to which [`DataDir::exchange`] moves the old state.

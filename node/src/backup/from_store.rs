@@ -7,10 +7,11 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use chancery_backup::store::{Address, Kind, Object, Store};
 use chancery_backup::{RecoveryKey, archive};
+use chancery_raft_store::epoch::GAP;
 use chancery_telemetry::rfc3339;
 
 use super::Backup;
-use super::admin_logs::AdminLogs;
+use super::admin_logs::{AdminLogs, Sent};
 
 /// No server sends a larger piece of its log.
 const LOG_BYTES_MAX: u64 = 8 << 20;
@@ -25,6 +26,9 @@ pub(crate) struct Wanted {
     pub(crate) before_s: Option<i64>,
     /// It has replaced the key of the backup, and opens the later events.
     pub(crate) newer_key: Option<RecoveryKey>,
+    /// Of several clusters, take the one with the latest backup. Only for a check: the thief of a server can
+    /// make up a cluster, so for a restore the operator chooses.
+    pub(crate) picks_cluster: bool,
 }
 
 struct Search<F> {
@@ -47,7 +51,11 @@ pub(super) async fn fetch(
     } else {
         address.clone()
     })?;
-    let all = store.list().await?;
+    let mut all = store.list().await?;
+    let mut warnings = Vec::new();
+    if wanted.picks_cluster {
+        warnings.extend(keep_latest_cluster(&mut all, key));
+    }
     check_one_cluster(address, &all)?;
     let (mut objects, others): (Vec<_>, Vec<_>) = all
         .into_iter()
@@ -63,7 +71,12 @@ pub(super) async fn fetch(
         .into_iter()
         .max_by_key(|id| first_ms(&others, id))
         .filter(|id| first_ms(&others, id) > first_ms(&objects, &key.id()));
-    let mut warnings = Vec::from_iter(later_cluster(address, objects.iter().chain(&others)).await);
+    let last = objects
+        .iter()
+        .chain(&others)
+        .max_by_key(|one| one.stored_ms)
+        .cloned();
+    let mut of_newer_key = None;
     if let Some(newer) = newest_key {
         let has_key = wanted
             .newer_key
@@ -83,9 +96,9 @@ pub(super) async fn fetch(
         );
         ensure!(
             has_key || address.is_object(),
-            "{unread}. If it is lost, name the address of one backup"
+            "{unread}. If it is lost, name the address of one backup, and add -acceptIncompleteLog"
         );
-        warnings.extend((!has_key).then_some(unread));
+        of_newer_key = (!has_key).then_some(unread);
     }
     objects.retain(|one| {
         address.is_object() || one.name.kind != Kind::Backup || is_wanted_backup(one, wanted)
@@ -127,11 +140,28 @@ pub(super) async fn fetch(
             .concat()
             .join(" ")
     })?;
+    backup.logs.unread.extend(of_newer_key);
     let index = backup.survey.applied.index;
     let newer = wanted.newer_key.iter().map(|key| (key, &others));
     for (key, objects) in [(key, &search.objects)].into_iter().chain(newer) {
-        let damage = add_logs(&store, objects, key, index, &mut backup.logs).await?;
-        search.warnings.extend(damage);
+        let damage = add_logs(&store, objects, key, index, &mut backup.logs.own).await?;
+        backup.logs.unread.extend(damage);
+    }
+    if let Some(last) = last {
+        let store = Store::for_reading(&last.address.parent().parent())?;
+        // The credentials may allow only the chosen folder.
+        let all = store.list().await.unwrap_or_default();
+        search.warnings.extend(later_cluster(&last, &all));
+        let keys = Vec::from_iter([key].into_iter().chain(&wanted.newer_key));
+        add_later_clusters(
+            &store,
+            &all,
+            &last.name.cluster_id,
+            index,
+            &keys,
+            &mut backup.logs,
+        )
+        .await?;
     }
     backup.warnings = search.warnings;
     backup.is_key_replaced = newest_key.is_some();
@@ -152,15 +182,15 @@ pub(super) enum Base {
     File,
 }
 
-/// Adds the events that follow such a state. Returns a warning if it cannot tell whether there are any.
+/// Adds the events that follow such a state.
 pub(super) async fn later_logs(
     address: &str,
     cluster_id: &str,
     index: u64,
     key: Option<&RecoveryKey>,
     base: Base,
-    logs: &mut AdminLogs,
-) -> anyhow::Result<Option<String>> {
+    logs: &mut Sent,
+) -> anyhow::Result<()> {
     let address: &Address = &address
         .parse()
         .map_err(|why| anyhow::anyhow!("backup.store {why}"))?;
@@ -172,18 +202,17 @@ pub(super) async fn later_logs(
     {
         Ok(objects) => objects,
         Err(error) => {
-            let problem = format!(
+            logs.unread.push(format!(
                 "cannot look for later events at {address}, which needs credentials that may read it: {error:#}"
-            );
-            // A file is the way back when the store is lost too.
-            ensure!(key.is_none() || base == Base::File, problem);
-            return Ok(Some(problem));
+            ));
+            return Ok(());
         }
     };
+    add_later_clusters(&store, &objects, cluster_id, index, key.as_slice(), logs).await?;
     objects.retain(|one| one.name.cluster_id == cluster_id);
     let later = objects.iter().filter(|one| one.name.log_index > index);
     let Some(newest) = later.max_by_key(|one| one.stored_ms) else {
-        return Ok(None);
+        return Ok(());
     };
     let key = key.filter(|key| key.id() == newest.name.key_id).with_context(|| {
         let id = &newest.name.key_id;
@@ -196,10 +225,49 @@ pub(super) async fn later_logs(
              them, pass -skipReplay (in [recovery]: skip_replay)"
         )
     })?;
-    add_logs(&store, &objects, key, index, logs).await
+    let damage = add_logs(&store, &objects, key, index, &mut logs.own).await?;
+    logs.unread.extend(damage);
+    Ok(())
 }
 
-/// A segment can be verified only from its beginning, which may be older than the log position `index`. Returns a warning.
+/// Adds the logs of the other clusters that may have continued a state. Those have later log positions, which a
+/// restore has moved far ahead.
+async fn add_later_clusters(
+    store: &Store,
+    all: &[Object],
+    cluster_id: &str,
+    index: u64,
+    keys: &[&RecoveryKey],
+    logs: &mut Sent,
+) -> anyhow::Result<()> {
+    let mut clusters = BTreeMap::<_, Vec<_>>::new();
+    for one in all {
+        let name = &one.name;
+        if name.kind == Kind::Log
+            && name.cluster_id != cluster_id
+            && name.log_index > index.max(GAP)
+        {
+            clusters
+                .entry(one.address.parent().to_string())
+                .or_default()
+                .push(one.clone());
+        }
+    }
+    for (folder, pieces) in clusters {
+        let mut missing = BTreeSet::from_iter(pieces.iter().map(|one| &one.name.key_id));
+        for key in keys {
+            missing.remove(&key.id());
+            let damage = add_logs(store, &pieces, key, index, &mut logs.of_later_clusters).await?;
+            logs.unread.extend(damage);
+        }
+        logs.unread.extend(missing.first().map(|id| {
+            format!("{folder} has the events of a later cluster, for the recovery key {id}; restore from that address")
+        }));
+    }
+    Ok(())
+}
+
+/// A segment can be verified only from its beginning, which may be older than the log position `index`. Returns what it has skipped.
 async fn add_logs(
     store: &Store,
     objects: &[Object],
@@ -230,7 +298,8 @@ async fn add_logs(
             Err(_) => skipped += 1,
         }
     }
-    Ok((skipped > 0).then(|| format!("Skipped {skipped} damaged pieces of the admin log.")))
+    Ok((skipped > 0)
+        .then(|| format!("{skipped} pieces of the admin log in the object store are damaged")))
 }
 
 /// Log positions of different clusters say nothing about which one the operator wants.
@@ -257,19 +326,28 @@ fn check_one_cluster(address: &Address, objects: &[Object]) -> anyhow::Result<()
     Ok(())
 }
 
-/// Warns if the operator has chosen the folder of a cluster that another one has followed.
-async fn later_cluster(address: &Address, own: impl Iterator<Item = &Object>) -> Option<String> {
-    let last = own.max_by_key(|one| one.stored_ms)?;
-    let all_clusters = last.address.parent().parent();
-    if all_clusters == *address {
-        return None;
-    }
-    // The credentials may allow only the chosen folder.
-    let all = Store::for_reading(&all_clusters).ok()?.list().await.ok()?;
+/// Keeps only the objects of the cluster that has sent the latest backup for this key. Says so if there were others.
+fn keep_latest_cluster(objects: &mut Vec<Object>, key: &RecoveryKey) -> Option<String> {
+    let (key_id, count) = (key.id(), objects.len());
+    let backups = objects
+        .iter()
+        .filter(|one| one.name.kind == Kind::Backup && one.name.key_id == key_id);
+    let folder = backups
+        .max_by_key(|one| (one.stored_ms, one.name.log_index))?
+        .address
+        .parent();
+    objects.retain(|one| one.address.parent() == folder);
+    (objects.len() < count).then(|| {
+        format!("The store has several clusters, and this is the one with the latest backup. To restore it, give the address {folder}")
+    })
+}
+
+/// Warns if another cluster has followed the one that has sent this `last` object.
+fn later_cluster(last: &Object, all: &[Object]) -> Option<String> {
     let newest = all.iter().max_by_key(|one| one.stored_ms)?;
     (newest.name.cluster_id != last.name.cluster_id).then(|| {
         format!(
-            "The store has newer data, from another cluster: {} (last object at {}). Its locks and deletions are not applied.",
+            "The store has newer data, from another cluster: {} (last object at {}).",
             newest.address.parent(),
             rfc3339(newest.stored_ms / 1_000)
         )

@@ -236,6 +236,7 @@ pub fn log_epoch(registry: &Registry, data_dir: &Path) {
             at = rfc3339(past.ended_at_ms.div_euclid(1000)),
             by = %past.ended_by,
             first_node = past.successor,
+            drill = past.is_drill,
         );
         if let Some(report) = ReplayReport::load(data_dir) {
             report.log();

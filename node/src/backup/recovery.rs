@@ -22,7 +22,7 @@ use chancery_transport::PeerKey;
 
 use chancery_backup::RecoveryKey;
 
-use super::admin_logs::AdminLogs;
+use super::admin_logs::Sent;
 use super::checks::{Candidate, Checked, Options};
 use super::exchange::StagedState;
 use super::exchange::{DataDir, SNAPSHOTS, STORE, step};
@@ -149,14 +149,14 @@ impl Recovery {
         key: Option<&RecoveryKey>,
     ) -> anyhow::Result<Checked> {
         let survivor = &self.survivor;
-        let (mut logs, mut problem) = (AdminLogs::default(), None);
+        let mut logs = Sent::default();
         if let Some(address) = config
             .backup
             .store
             .as_ref()
             .filter(|_| !options.skip_replay)
         {
-            problem = super::block_on(from_store::later_logs(
+            super::block_on(from_store::later_logs(
                 address,
                 &survivor.cluster.id,
                 survivor.last,
@@ -165,8 +165,6 @@ impl Recovery {
                 &mut logs,
             ))?;
         }
-        let scratch = super::temporary_folder()?;
-        logs.write(scratch.path())?;
         let baseline = Baseline {
             cluster: &survivor.cluster,
             members: &survivor.members,
@@ -178,13 +176,12 @@ impl Recovery {
         let candidate = Candidate {
             baseline,
             facts: Facts::of_survivor(survivor),
-            logs: vec![scratch.path().to_owned()],
+            sent: &logs,
+            former_audit_directory: None,
             files: &[&OpenKeys::of_folder(config.keys.files())?],
             in_token: &|authority| roots::in_token(config, authority),
         };
-        let mut checked = candidate.check(config, options)?;
-        checked.replay.note(problem);
-        Ok(checked)
+        candidate.check(config, options)
     }
 
     /// The report of [`Self::run`], without changing anything.

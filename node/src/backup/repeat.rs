@@ -36,7 +36,7 @@ struct Request {
     archive_ends: BTreeMap<u64, i64>,
 }
 
-/// The flags that change the result. `-acceptNewRoots` and `-stolenCluster` only let a restore go ahead.
+/// The flags that change the result. `-acceptIncompleteLog`, `-acceptNewRoots` and `-stolenCluster` only let a restore go ahead.
 pub(super) fn deciding_flags(flags: &RestoreFlags) -> Vec<String> {
     let path = |path: &PathBuf| {
         let absolute = std::path::absolute(path).unwrap_or_else(|_| path.clone());

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::os::unix::fs::MetadataExt as _;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, ensure};
 use chancery_audit::replay::{Baseline, LaterChanges};
 use chancery_audit_log::{PublicKey, SigningKey, Writer, copies, find_directories};
 use chancery_backup::Facts;
@@ -19,6 +20,7 @@ use chancery_telemetry::rfc3339;
 use chancery_transport::PeerKey;
 use serde::{Deserialize, Serialize};
 
+use super::admin_logs::Sent;
 use super::{BackupError, Options, exchange, input, key_files, undone};
 
 /// What to do if the cluster gets new roots.
@@ -30,11 +32,14 @@ const PRINTED_MAX: usize = 1_000;
 const REPORT_FILE: &str = "restored-from.replay";
 /// Most items of each list in the audit event.
 const LOGGED_MAX: usize = 100;
+/// Most items of each list in a refusal.
+const REFUSED_MAX: usize = 20;
 
 /// The later changes, before they are applied.
 pub(crate) struct Replay {
     later: LaterChanges,
     is_skipped: bool,
+    past_cluster_ids: Vec<String>,
     /// Those of the state after the replay.
     pub(crate) facts: Facts,
     /// The state had an authority that could sign under its own root, and the replay leaves none.
@@ -60,6 +65,10 @@ pub struct ReplayReport {
     untried_keys: Option<String>,
     lost: Vec<String>,
     undone_on_request: Vec<String>,
+    /// The IDs that the cluster had before, the oldest first.
+    pub(crate) past_cluster_ids: Vec<String>,
+    /// The positions in the Raft log of the changes that it has applied.
+    applied_positions: BTreeSet<u64>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,36 +78,53 @@ struct PeriodReport {
 }
 
 impl Replay {
-    /// Fails only for a wrong archive. A damaged log must not prevent a restore, so it is reported.
+    /// A damaged log is no error here; see [`Self::check_complete`].
     pub(super) fn read(
         config: &Config,
         flags: &Options,
         baseline: Baseline<'_>,
         mut facts: Facts,
-        logs: &[PathBuf],
-    ) -> Result<Self, BackupError> {
-        // Also the logs that `set-aside` has moved, and those of earlier restores. A new machine has none of these folders.
-        let mut folders = exchange::states(&config.data_dir).unwrap_or_default();
-        folders.extend(logs.iter().chain([&config.audit.directory]).cloned());
-        let mut directories = BTreeSet::from_iter(
-            folders
-                .iter()
-                .flat_map(|folder| find_directories(folder).unwrap_or_default()),
-        );
-        directories.insert(config.audit.directory.clone());
-        // They may have what a lost server logged while this one was behind.
-        let copies = directories
+        sent: &Sent,
+        former_audit_directory: Option<&Path>,
+    ) -> anyhow::Result<Self> {
+        let scratch = super::temporary_folder()?;
+        sent.own
+            .write(&scratch.path().join("own"))
+            .and_then(|()| sent.of_later_clusters.write(&scratch.path().join("later")))
+            .context("cannot write the admin log to a temporary folder; check TMPDIR")?;
+        let mut unread = sent.unread.clone();
+        let mut listed = |folder: &Path, found: io::Result<Vec<PathBuf>>| {
+            found.unwrap_or_else(|error| {
+                // A new machine has none of these folders.
+                if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) {
+                    unread.push(format!("{}: {error}", folder.display()));
+                }
+                Vec::new()
+            })
+        };
+        // Also the logs that `set-aside` has moved, and those of earlier restores.
+        let states = exchange::states(&config.data_dir);
+        let further = [config.audit.directory.as_path(), scratch.path()];
+        let mut directories = BTreeSet::from([config.audit.directory.clone()]);
+        for folder in states
             .iter()
-            .flat_map(|own| copies::directories(own).unwrap_or_default());
-        directories.extend(Vec::from_iter(copies));
+            .map(PathBuf::as_path)
+            .chain(further)
+            .chain(former_audit_directory)
+        {
+            directories.extend(listed(folder, find_directories(folder)));
+        }
         if let Some(archive) = &flags.audit_archive {
             let found = find_directories(archive).map_err(input::unreadable(archive))?;
-            if found.is_empty() {
-                return Err(BackupError::NoAuditLog(archive.clone()));
-            }
+            ensure!(!found.is_empty(), BackupError::NoAuditLog(archive.clone()));
             directories.extend(found);
         }
-        let own_keys = own_audit_keys(&config.data_dir, baseline);
+        // They may have what a lost server logged while the others were behind.
+        for own in directories.clone() {
+            directories.extend(listed(&own, copies::directories(&own)));
+        }
+        let mut own_keys = own_audit_keys(&states, baseline);
+        own_keys.extend(sent.own.keys_of_members(baseline));
         let mut later = LaterChanges::read(
             baseline,
             own_keys,
@@ -110,11 +136,10 @@ impl Replay {
                 change.withdrawal = None;
             }
         }
-        later.problems.extend(of_earlier_restores(
-            &config.data_dir,
-            baseline.at_ms,
-            &later,
-        ));
+        later.unread.extend(unread);
+        later
+            .unread
+            .extend(of_earlier_restores(&states, baseline, &later));
         let now = environment::now();
         let had_root = facts
             .signing_authorities(now)
@@ -128,6 +153,7 @@ impl Replay {
         Ok(Self {
             later,
             is_skipped: flags.skip_replay,
+            past_cluster_ids: baseline.cluster.ids().cloned().collect(),
             facts,
             has_revoked_roots,
             has_new_roots: false,
@@ -136,8 +162,32 @@ impl Replay {
         })
     }
 
-    pub(super) fn note(&mut self, problem: Option<String>) {
-        self.later.problems.extend(problem);
+    /// Fails if the restore knows of events that may have taken access away, and cannot apply them.
+    pub(super) fn check_complete(&self) -> anyhow::Result<()> {
+        let unverified = Vec::from_iter(self.later.unverified_withdrawals().map(undone::describe));
+        let mut reasons = String::new();
+        for (title, items) in [
+            ("It cannot read all later events:", &self.later.unread),
+            (
+                "No key that it knows has signed these changes, so it cannot apply them:",
+                &unverified,
+            ),
+        ] {
+            if !items.is_empty() {
+                let shown = &items[..items.len().min(REFUSED_MAX)];
+                reasons += &format!("{title}\n  {}\n", shown.join("\n  "));
+            }
+            if items.len() > REFUSED_MAX {
+                reasons += &format!("  and {} more\n", items.len() - REFUSED_MAX);
+            }
+        }
+        ensure!(
+            reasons.is_empty(),
+            "nothing was changed, because this restore could give back access that was taken away.\n{reasons}\
+             Correct that, or use a newer backup, also one of a cluster that was restored since. To continue with only the verified \
+             events, add -acceptIncompleteLog (in [recovery]: accept_incomplete_log), and then repeat the changes that the report lists."
+        );
+        Ok(())
     }
 
     /// Whether the operator's period or actor matches any change.
@@ -176,7 +226,12 @@ impl Replay {
                 change.withdrawal.as_ref().and_then(|_| remaining.next()),
             )
         }));
+        let has_changed = |result: &Option<WithdrawalResult>| {
+            result.is_some_and(|result| result != WithdrawalResult::Unchanged)
+        };
+        let positions = changes.iter().filter(|(_, result)| has_changed(result));
         ReplayReport {
+            applied_positions: positions.map(|(change, _)| change.log_index).collect(),
             skipped: self.is_skipped,
             applied,
             commands_to_repeat: undone::commands(&changes),
@@ -184,10 +239,11 @@ impl Replay {
                 from: rfc3339(gap.from.seconds()),
                 to: gap.to.map(|to| rfc3339(to.seconds())),
             })),
-            problems: self.later.problems.clone(),
+            problems: [&self.later.unread[..], &self.later.problems[..]].concat(),
             uncertain_log_entries: self.uncertain.iter().map(ToString::to_string).collect(),
             leaves_no_root: self.has_new_roots,
             untried_keys: self.untried_keys.clone(),
+            past_cluster_ids: self.past_cluster_ids.clone(),
             lost: undone::lost(&changes),
             undone_on_request: undone::mistakes(&self.later.changes),
         }
@@ -298,57 +354,52 @@ fn list(f: &mut fmt::Formatter<'_>, title: &str, items: &[String]) -> fmt::Resul
     }
 }
 
-/// The audit keys of the baseline's members that ran on this machine, derived from their pinned peer keys.
-/// A state has no audit key of a member that had not yet recorded a checkpoint.
-fn own_audit_keys(data_dir: &Path, baseline: Baseline<'_>) -> Vec<PublicKey> {
+/// The audit keys of the nodes that ran on this machine, derived from their peer keys. In the baseline's own cluster,
+/// only its members count. A state has no audit key of a member that had not yet recorded a checkpoint.
+fn own_audit_keys(states: &[PathBuf], baseline: Baseline<'_>) -> Vec<PublicKey> {
     let audit_key = |dir: &PathBuf| {
         let record = IdentityRecord::load(dir).ok()??;
-        let pin = PeerKey::from_pkcs8(&record.peer_key).ok()?.spki_sha256();
-        let mut members = baseline.members.iter();
-        let member = members.find(|member| member.spki_sha256 == pin)?;
+        let node = match record.cluster_id == baseline.cluster.id {
+            true => {
+                let pin = PeerKey::from_pkcs8(&record.peer_key).ok()?.spki_sha256();
+                let mut members = baseline.members.iter();
+                members.find(|member| member.spki_sha256 == pin)?.node_id
+            }
+            false => record.node_id,
+        };
         let writer = Writer {
             cluster: record.cluster_id.clone(),
-            node: member.node_id,
+            node,
         };
         let key = SigningKey::derive(writer, &record.peer_key);
         Some(key.public().clone())
     };
-    // A new machine has no data directory yet.
-    let states = exchange::states(data_dir).unwrap_or_default();
     states.iter().filter_map(audit_key).collect()
 }
 
 /// What an earlier restore on this machine took from an archive is not in this machine's log.
-fn of_earlier_restores(data_dir: &Path, since_ms: i64, later: &LaterChanges) -> Option<String> {
-    let mut known: BTreeSet<_> = later.withdrawals().map(describe).collect();
-    known.extend(
-        later
-            .withdrawals()
-            .filter_map(|withdrawal| match withdrawal {
-                Withdrawal::Narrow(bound) => Some(describe(&Withdrawal::Delete(bound.object()))),
-                _ => None,
-            }),
-    );
-    let is_later = |dir: &PathBuf| {
-        dir.join(REPORT_FILE)
-            .metadata()
-            .is_ok_and(|found| found.mtime() > since_ms.div_euclid(1_000))
+fn of_earlier_restores(
+    states: &[PathBuf],
+    baseline: Baseline<'_>,
+    later: &LaterChanges,
+) -> Vec<String> {
+    let seen = BTreeSet::from_iter(later.changes.iter().map(|change| change.log_index));
+    let lacks = |report: &ReplayReport| {
+        report.past_cluster_ids.contains(&baseline.cluster.id)
+            && report
+                .applied_positions
+                .iter()
+                .any(|at| *at > baseline.last && !seen.contains(at))
     };
-    let missing: Vec<_> = data_dir
-        .read_dir()
-        .ok()?
-        .flatten()
-        .map(|item| item.path())
-        .chain([data_dir.to_owned()])
-        .filter(is_later)
-        .filter_map(|dir| ReplayReport::load(&dir))
-        .flat_map(|report| report.applied)
-        .filter(|change| !known.contains(change))
-        .collect();
-    (!missing.is_empty()).then(|| format!(
-        "an earlier restore applied these changes, and this one does not; repeat them, or restore again with its -auditArchive:\n  {}",
-        missing.join("\n  ")
-    ))
+    let lacking = states
+        .iter()
+        .filter(|dir| ReplayReport::load(dir).is_some_and(|report| lacks(&report)));
+    Vec::from_iter(lacking.map(|dir| {
+        format!(
+            "an earlier restore applied changes that these logs lack; pass its -auditArchive again. {} lists them",
+            dir.join(REPORT_FILE).display()
+        )
+    }))
 }
 
 fn describe(withdrawal: &Withdrawal) -> String {
@@ -382,6 +433,7 @@ fn describe(withdrawal: &Withdrawal) -> String {
         Withdrawal::EndRevocation(path) => ("withdrew the revocation of", path),
         Withdrawal::Suspend(department) => ("suspended", &department.name),
         Withdrawal::Resume(department) => ("resumed", &department.name),
+        Withdrawal::RetireCluster(retired) => ("retired the cluster", &retired.cluster_id),
         Withdrawal::MarkCompromised(authority) => {
             ("marked as compromised: authority", &authority.id)
         }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use chancery_audit::RESTORED_LOGS;
 use chancery_audit::replay::Baseline;
 use chancery_backup::store::Address;
 use chancery_raft_store::epoch::begin_from_backup;
@@ -22,13 +23,12 @@ use super::roots::{self, InToken};
 use super::{Backup, BackupError, Renewed, ReplayReport, beginning, input, install, new_store};
 use crate::app::LockedDataDir;
 
-/// Folder in the data directory with the admin logs that came with the backup.
-const RESTORED_LOGS: &str = "restored-audit";
-
 /// A restore that has passed the checks.
 pub(crate) struct Restore<'a> {
     backup: &'a Backup,
     pub(crate) checked: Checked,
+    /// The admin logs of the backup, with the later events from the object store.
+    logs: AdminLogs,
     /// The backup's CA keys, for a server that has a folder for them already.
     keys_to_import: OpenKeys,
     /// It runs on a machine of the former cluster.
@@ -92,16 +92,12 @@ impl Backup {
             last: survey.applied.index,
             at_ms: origin.map_or(survey.cluster.clock_ms, |origin| origin.created_at_ms),
         };
-        let scratch = super::temporary_folder()?;
-        self.logs
-            .write(scratch.path())
-            .context("cannot write the admin log to a temporary folder; check TMPDIR")?;
         // `init -restore` leaves that setting out, but the log may still be there.
         let former = self
             .settings
             .get("audit")
             .and_then(|audit| audit.get("directory")?.as_str());
-        let (mut sent, mut problem) = (AdminLogs::default(), None);
+        let mut sent = self.logs.clone();
         let is_file = !Address::is_meant(&self.name);
         if let Some(address) = config
             .backup
@@ -110,7 +106,7 @@ impl Backup {
             .filter(|_| is_file && !options.skip_replay && options.purpose == Purpose::Replace)
         {
             let (id, index) = (&survey.cluster.id, survey.applied.index);
-            problem = super::block_on(later_logs(
+            super::block_on(later_logs(
                 address,
                 id,
                 index,
@@ -119,30 +115,20 @@ impl Backup {
                 &mut sent,
             ))?;
         }
-        let from_store = super::temporary_folder()?;
-        sent.write(from_store.path())?;
-        let logs = [
-            Some(scratch.path()),
-            Some(from_store.path()),
-            former.map(Path::new),
-        ]
-        .into_iter()
-        .flatten()
-        .map(Path::to_owned)
-        .collect();
         let record = self.record(options)?;
-        let mut checked = Candidate {
+        let checked = Candidate {
             baseline,
             facts: self.facts.clone(),
-            logs,
+            sent: &sent,
+            former_audit_directory: former.map(Path::new),
             files,
             in_token,
         }
         .check(config, options)?;
-        checked.replay.note(problem);
         Ok(Restore {
             backup: self,
             checked,
+            logs: sent.own,
             keys_to_import: OpenKeys::default(),
             keeps_own_disk: false,
             record,
@@ -188,9 +174,8 @@ impl Restore<'_> {
                 .server_svids()
                 .try_for_each(|(name, bytes)| write(name, bytes))?;
             let logs = staged.path().join(RESTORED_LOGS);
-            backup
-                .logs
-                .write(&logs)
+            self.logs
+                .write_for_searches(&logs, &backup.survey.cluster.id, &backup.facts.members)
                 .map_err(failed("cannot write", &logs))?;
             if let Some(disk) = config
                 .keys

@@ -24,7 +24,7 @@ pub(super) fn keep(
         return Ok(());
     }
     let is_of_cluster = |dir: &Path| matches!(IdentityRecord::load(dir), Ok(Some(record)) if record.cluster_id == past.cluster_id);
-    for dir in states(&data_dir.dir)?
+    for dir in states(&data_dir.dir)
         .iter()
         .filter(|dir| is_of_cluster(dir))
     {

@@ -94,21 +94,24 @@ pub(super) fn lost(changes: &[Replayed<'_>]) -> Vec<String> {
 
 /// The changes that the operator wanted undone.
 pub(super) fn mistakes(changes: &[LaterChange]) -> Vec<String> {
-    let describe = |event: ChangeEvent| {
-        let action = match (event.before.is_null(), event.after.is_null()) {
-            (true, _) => "created",
-            (_, true) => "deleted",
-            _ => "updated",
-        };
-        let [actor, object, name] =
-            [&event.actor, &event.object, &event.name].map(|text| shell_word(text));
-        format!("{} {actor} {action} {object} {name}", event.time())
-    };
     changes
         .iter()
         .filter(|change| change.is_mistake)
-        .map(|change| describe(change.event()))
+        .map(describe)
         .collect()
+}
+
+/// Who changed what, and when.
+pub(super) fn describe(change: &LaterChange) -> String {
+    let event = change.event();
+    let action = match (event.before.is_null(), event.after.is_null()) {
+        (true, _) => "created",
+        (_, true) => "deleted",
+        _ => "updated",
+    };
+    let [actor, object, name] =
+        [&event.actor, &event.object, &event.name].map(|text| shell_word(text));
+    format!("{} {actor} {action} {object} {name}", event.time())
 }
 
 /// In the order of each object's last change.
@@ -194,6 +197,9 @@ impl ObjectHistory {
             }
             "revocation" if !is_deleted && values["withdrawn"] == false => {
                 format!("swarm list  # revoke {name} again with `swarm revoke`")
+            }
+            "retired_cluster" if !is_deleted => {
+                format!("cluster children  # the retirement of the cluster {name} is undone")
             }
             _ if self.restored.is_null() => return None,
             "lock" if self.has_actor => {

@@ -245,6 +245,9 @@ pub struct PastEpoch {
     /// An administrator has allowed agents to return since it ended.
     #[prost(bool, tag = "9")]
     pub returns_allowed: bool,
+    /// The next epoch is an exercise, beside the real cluster.
+    #[prost(bool, tag = "10")]
+    pub is_drill: bool,
 }
 
 impl PastEpoch {

@@ -66,6 +66,7 @@ fn says_what_it_was_made_from(registry: &Registry, begun: Begun, last: u64) {
     assert_eq!(cluster.founding_peers.len(), 3);
     let past = PastEpoch {
         returns_allowed: false,
+        is_drill: false,
         cluster_id: "c".into(),
         log_index: last,
         state_at_ms: 1_800_000_000_000,

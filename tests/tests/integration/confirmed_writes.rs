@@ -196,7 +196,11 @@ async fn agent_after_second_restore_of_same_backup_follows_cluster() -> anyhow::
         let node = cluster.nodes()[0].clone();
         stop(&cluster, &node.id).await?;
         offline(&node, &["cluster", "rejoin", "-yes"])?;
-        offline(&node, &["backup", "restore", "-file", &backup])?;
+        // A replay would delete the entry, because the cluster in between has given it another ID.
+        offline(
+            &node,
+            &["backup", "restore", "-file", &backup, "-skipReplay"],
+        )?;
         cluster.restart(&node.id, &[])?;
         let index = applied_index(&cluster)?;
         if name == "first" {

@@ -59,9 +59,16 @@ all_servers_lost() {
     eventually is_signed_for web
     lacks doomed at 1 entry show
     fails is_signed_for stolen
-    eventually refuses 'several clusters' verify
+    eventually prints "several clusters.*address $STORE/$(cluster_id)" verify
+    refuses 'several clusters' reading set_up 2 init -restore "$STORE" -recoveryKeyFile key
     eventually lacks 'another cluster' verify "$STORE/$(cluster_id)"
     prints "newer data, from another cluster: $STORE/$(cluster_id)" verify "$STORE/$former"
+
+    # The former cluster's backup would undo what the restored one has taken away.
+    at 1 lock -host web -reason later
+    eventually prints 'lock -host .*later.*not verified' verify "$STORE/$former"
+    stop 1
+    refuses 'created lock' reading set_up 2 init -restore "$STORE/$former" -recoveryKeyFile key
 }
 
 stolen_server() {
@@ -115,6 +122,8 @@ survivor_and_mistake() {
     prints 'deleted entry doomed' reading "${recover[@]}" -yes -recoveryKeyFile key
 
     rm -r 1 2
+    AWS_SECRET_ACCESS_KEY=wrong refuses 'cannot look for later events' set_up 1 init -restore old/*.age -recoveryKeyFile key
+    AWS_SECRET_ACCESS_KEY=wrong set_up 1 init -restore old/*.age -recoveryKeyFile key -acceptIncompleteLog -dryRun
     prints 'deleted entry doomed' reading set_up 1 init -restore old/*.age -recoveryKeyFile key -dryRun
     reading set_up 1 init -restore "$STORE" -recoveryKeyFile key -undoFrom "$(date -u -d "@$from" +%FT%TZ)"
     start 1

@@ -20,6 +20,16 @@ fn restore_repeated_with_other_options_is_refused() -> anyhow::Result<()> {
 }
 
 #[test]
+fn second_restore_keeps_the_locks_since_the_first_or_refuses() -> anyhow::Result<()> {
+    run("second_restore")
+}
+
+#[test]
+fn restore_reads_a_refreshed_copy_and_refuses_a_damaged_one() -> anyhow::Result<()> {
+    run("refreshed_copy")
+}
+
+#[test]
 fn restore_undoes_only_the_named_mistake() -> anyhow::Result<()> {
     run("mistake")
 }

@@ -142,6 +142,54 @@ repeated() {
     prints already restore_on 2 -auditArchive archive
 }
 
+second_restore() {
+    begin
+    save backups
+    leave
+    restore -file backups/*.age
+    start 1
+    at 1 lock -host web -reason stolen
+    stop 1
+
+    # Another machine has no key of the cluster in between.
+    cp -a 1/chancery.data/audit copy
+    refuses 'could give back access' restore_on 2 -auditArchive copy -dryRun
+    refuses 'acceptIncompleteLog' restore_on 2 -auditArchive copy
+    grep 'created lock' out
+    prints 'lock -host .*not verified' restore_on 2 -auditArchive copy -acceptIncompleteLog
+
+    # What happens in a drill does not count.
+    chancery set-aside -dir 1 -yes
+    restore_on 1 -drill
+    start 1
+    at 1 unlock -host web
+    stop 1
+    chancery set-aside -dir 1 -yes
+    prints 'locked spiffe' restore_on 1
+    start 1
+    prints stolen at 1 lock list
+    fails is_signed_for web
+}
+
+refreshed_copy() {
+    begin
+    save backups
+    mkdir copy
+    # Frozen, because the server deletes files while it runs.
+    kill -STOP "${PID[1]}"
+    cp -a 1/chancery.data/audit/admin copy
+    kill -CONT "${PID[1]}"
+    at 1 lock -host web -reason stolen
+    stop 1
+    cp -a 1/chancery.data/audit/admin copy
+    prints 'locked spiffe' restore_on 2 -auditArchive copy -dryRun
+
+    rm -r copy/admin/*/tile/entries/*.p
+    refuses 'events differ from what the node signed' restore_on 2 -auditArchive copy -dryRun
+    refuses 'acceptIncompleteLog' restore_on 2 -auditArchive copy
+    prints 'warning: audit log' restore_on 2 -auditArchive copy -acceptIncompleteLog
+}
+
 set_aside_and_new_key() {
     begin
     chancery backup recovery-key -writerKeyFile replaced.writer -file key
@@ -288,6 +336,7 @@ own_backups() {
     grep -rq '"name":"doomed"' 1/chancery.data/restored-audit
     start 1
     lacks doomed at 1 entry show
+    prints 'deleted by' at 1 audit search -entry doomed -log admin
 }
 
 per_node() {

@@ -235,12 +235,12 @@ replayed_in_order() {
     lacks 'are undone' cat undone
     eventually prints 'restore_replayed.*suspended pay' at 1 audit search -log admin -output json
 
-    # The backup has no key of the restored cluster.
+    # The backup has no key of the restored cluster, but this machine has.
     at 1 unlock -spiffeID "$S/again"
     at 1 lock -unknown -spiffeID "$S/newer" -reason test
+    list_locks >locks
     restore
     diff locks <(list_locks)
-    grep "lock -spiffeID $S/newer .*not verified" undone
 }
 
 revoked_root() {
@@ -279,7 +279,7 @@ revoked_root() {
     has_new_root 2
     stop 2
     chancery cluster rejoin -config 2/chancery.toml -yes
-    prints 'an earlier restore applied' chancery backup restore -config 2/chancery.toml -file backup -acceptNewRoots
+    refuses 'an earlier restore applied' chancery backup restore -config 2/chancery.toml -file backup -acceptNewRoots
 }
 
 false_alarm() {

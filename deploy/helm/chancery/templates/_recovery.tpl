@@ -25,6 +25,9 @@ recovery:
   {{- with $values.stolenCluster }}
   stolen_cluster: {{ quote . }}
   {{- end }}
+  {{- if $values.acceptIncompleteLog }}
+  accept_incomplete_log: true
+  {{- end }}
   accept_new_roots: {{ $values.acceptNewRoots | default false }}
   short_store: {{ $values.shortStore | default false }}
   {{- with untilStep 3 (int .Values.server.replicas) 1 }}

@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use self::chain::Chain;
 pub use self::kept::Kept;
 use self::segment::Checked;
-pub use self::signed::{CheckedEvent, Signature, read_admin_log};
+pub use self::signed::{CheckedEvent, Damage, Signature, read_admin_log};
 use crate::layout::writers;
 use crate::read::{Filter, Match, Start, page};
 use crate::{LogName, Timestamp, Writer};

@@ -11,7 +11,7 @@ use crate::event::{Link, recovered_events};
 use crate::extract::{BYTES_MAX, Extract, Extracts};
 use crate::layout::{SegmentDir, segments};
 use crate::merkle::{Tree, leaf_hash};
-use crate::{Checkpoint, LogName, PublicKey, SegmentName, Writer};
+use crate::{Checkpoint, LogName, PublicKey, SegmentName, Timestamp, Writer};
 
 /// How far an event can be trusted, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,8 +39,16 @@ pub struct CheckedEvent<'a> {
     pub is_extracted: bool,
 }
 
-/// Passes each event of an audit directory's admin log to `visit`, oldest first. Returns the files that are
-/// damaged or cannot be read, each with the reason.
+/// A segment or an extract that is damaged, or cannot be read.
+#[derive(Clone, Debug)]
+pub struct Damage {
+    /// Its path, and the reason.
+    pub text: String,
+    /// When the next segment began; `None` if there is none.
+    pub ended: Option<Timestamp>,
+}
+
+/// Passes each event of an audit directory's admin log to `visit`, oldest first. Returns the latest damage.
 ///
 /// # Errors
 /// The folder of the log cannot be listed.
@@ -48,27 +56,28 @@ pub fn read_admin_log(
     directory: &Path,
     keys: &[PublicKey],
     visit: &mut dyn FnMut(CheckedEvent<'_>),
-) -> io::Result<Vec<String>> {
+) -> io::Result<Vec<Damage>> {
     let log_dir = directory.join(LogName::Admin.as_str());
     let mut reader = LogReader {
         keys,
         visit,
         expected_link: None,
     };
-    let mut problems = Vec::new();
-    let mut note = |path: &Path, result: io::Result<()>| {
-        if let Some(error) = result
-            .err()
-            .filter(|_| problems.len() < super::FINDINGS_MAX)
-        {
-            problems.push(format!("{}: {error}", path.display()));
+    let extracts = Extracts::of(&log_dir);
+    let (extracted, names) = (extracts.names()?, segments(&log_dir)?);
+    let mut damage = Vec::new();
+    let mut note = |path: &Path, name: SegmentName, result: io::Result<()>| {
+        if let Err(error) = result {
+            let next = extracted.iter().chain(&names).filter(|next| **next > name);
+            damage.push(Damage {
+                text: format!("{}: {error}", path.display()),
+                ended: next.min().map(|next| next.time()),
+            });
         }
     };
-    let extracts = Extracts::of(&log_dir);
-    for name in extracts.names()? {
-        note(&extracts.path(name), reader.extract(&extracts, name));
+    for name in extracted.iter().copied() {
+        note(&extracts.path(name), name, reader.extract(&extracts, name));
     }
-    let names = segments(&log_dir)?;
     for (number, name) in names.iter().enumerate() {
         let dir = SegmentDir::new(&log_dir, *name);
         let next = names
@@ -79,10 +88,12 @@ pub fn read_admin_log(
             .unwrap_or_default();
         note(
             &dir.0,
+            *name,
             reader.segment(&dir, *name, recovered_events(&started)),
         );
     }
-    Ok(problems)
+    damage.drain(..damage.len().saturating_sub(super::FINDINGS_MAX));
+    Ok(damage)
 }
 
 struct LogReader<'a> {
@@ -120,10 +131,10 @@ impl LogReader<'_> {
         let key = dir
             .key()?
             .ok_or_else(|| io::Error::other("its key is missing or damaged"))?;
-        let checkpoint = dir
-            .checkpoint()?
-            .flatten()
-            .filter(|found| self.is_known(found, &key, name));
+        let checkpoint = dir.checkpoint()?.flatten();
+        // Also without a known key, it shows whether events are missing.
+        let stated = checkpoint.as_ref().map_or(0, |found| found.size);
+        let checkpoint = checkpoint.filter(|found| self.is_known(found, &key, name));
         let bundles = read_bundles(dir)?;
         let events = || {
             bundles
@@ -149,7 +160,8 @@ impl LogReader<'_> {
         let is_linked =
             expected_link.is_some() && events().next().and_then(Link::of) == expected_link;
         // A node with a new ID cannot sign what it has recovered, so those events may be beyond `signed`.
-        let first_recovered = (events().count() as u64).saturating_sub(recovered);
+        let count = events().count() as u64;
+        let first_recovered = count.saturating_sub(recovered);
         for (json, index) in events().zip(0..) {
             let signature = match index < signed {
                 false => Signature::Missing,
@@ -164,7 +176,7 @@ impl LogReader<'_> {
                 is_extracted: false,
             });
         }
-        match checkpoint.is_none_or(|checkpoint| checkpoint.size == signed) {
+        match stated <= count && checkpoint.is_none_or(|checkpoint| checkpoint.size == signed) {
             true => Ok(()),
             false => Err(changed()),
         }

@@ -8,13 +8,16 @@
 //! | `ring` | which member copies which |
 //! | `copier` | the thread that extends the copies, and deletes their old events |
 //! | `listing` | finds the copies of all members, for searches |
+//! | `restored` | adds the logs that came with a backup |
 //! | `progress` | how far this node's own log is copied, so that a stop can wait for the rest |
 
 mod copier;
 mod listing;
 mod progress;
+mod restored;
 mod ring;
 
 pub use self::copier::keep_copies;
 pub use self::listing::CopiesService;
 pub(crate) use self::progress::Progress;
+pub use self::restored::{RESTORED_LOGS, copy_restored_logs};

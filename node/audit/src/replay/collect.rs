@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_audit_log::read::Change;
 use chancery_audit_log::verify::{CheckedEvent, Signature};
-use chancery_audit_log::{Timestamp, fingerprint};
+use chancery_audit_log::{Timestamp, Writer, fingerprint};
 use chancery_raft_store::Actor;
+use chancery_raft_store::epoch::GAP;
 use serde::Deserialize;
 
 use super::{Baseline, ChangeEvent, LaterChange, LaterChanges, Period, Trust};
@@ -41,12 +42,14 @@ pub(super) struct Collector<'a> {
     /// No event is missing since the end of the last span.
     is_span_open: bool,
     /// The log index at which each node was removed from the cluster.
-    removed: BTreeMap<u64, u64>,
+    removed: BTreeMap<Writer, u64>,
     /// By a node and the log index at which it was locked as stolen, the nodes that have signed that.
-    stolen: BTreeMap<(u64, u64), BTreeSet<u64>>,
+    stolen: BTreeMap<(Writer, u64), BTreeSet<Writer>>,
     replaced_recovery_keys: BTreeSet<String>,
     /// The writers of events without a valid signature.
     unverified: BTreeSet<String>,
+    /// A limit has dropped an event that may have taken access away.
+    has_dropped_withdrawal: bool,
 }
 
 /// The same on every node. Log indexes also grow from one restore to the next.
@@ -63,7 +66,8 @@ struct ChangeId {
 struct Found {
     json: Box<[u8]>,
     /// The nodes that have signed it.
-    signatures: BTreeMap<u64, Signature>,
+    signatures: BTreeMap<Writer, Signature>,
+    may_withdraw: bool,
 }
 
 /// Each has its own limit, so that a flood of other events cannot displace the cluster's locks.
@@ -78,7 +82,7 @@ enum Budget {
 
 /// A node's verified log has all changes after one log index, through another.
 struct Span {
-    node: u64,
+    node: Writer,
     after: u64,
     through: u64,
     first: Timestamp,
@@ -117,6 +121,7 @@ impl<'a> Collector<'a> {
             stolen: BTreeMap::new(),
             replaced_recovery_keys: BTreeSet::new(),
             unverified: BTreeSet::new(),
+            has_dropped_withdrawal: false,
         }
     }
 
@@ -135,7 +140,7 @@ impl<'a> Collector<'a> {
         let time = Timestamp::parse(header.committed_at.as_ref().unwrap_or(&header.time))
             .unwrap_or_default();
         if checked.signature != Signature::Missing && !checked.is_extracted {
-            self.extend_span(checked.writer.node, &header, time);
+            self.extend_span(checked.writer, &header, time);
         }
         // Another cluster may have been restored from the same backup before.
         let is_later = checked.writer.cluster == self.baseline.cluster.id
@@ -148,10 +153,19 @@ impl<'a> Collector<'a> {
         }
     }
 
-    pub(super) fn finish(mut self, mut problems: Vec<String>) -> LaterChanges {
+    pub(super) fn finish(
+        mut self,
+        mut problems: Vec<String>,
+        mut unread: Vec<String>,
+    ) -> LaterChanges {
         if self.bytes.iter().any(|bytes| *bytes > BYTES_MAX) {
-            problems.push(format!(
-                "it has more than {} MiB of later changes, so some are neither applied nor listed; use a newer backup",
+            let list = if self.has_dropped_withdrawal {
+                &mut unread
+            } else {
+                &mut problems
+            };
+            list.push(format!(
+                "the log has more than {} MiB of later changes, so some are neither applied nor listed; use a newer backup",
                 BYTES_MAX >> 20
             ));
         }
@@ -163,13 +177,17 @@ impl<'a> Collector<'a> {
             )));
         }
         let stolen = self.stolen_nodes();
-        for (node, log_index) in &stolen {
+        for (Writer { node, .. }, log_index) in &stolen {
             problems.push(format!("node {node} was locked as stolen at log position {log_index}, so only what it signed earlier counts"));
         }
         let changes = Vec::from_iter(found.into_iter().map(|(id, mut found)| {
+            let is_unsigned_withdrawal = found.may_withdraw && found.signatures.is_empty();
             // The thief can also add events with earlier positions.
-            let is_contradicted =
-                self.others_covering(id.log_index, |node| found.signatures.contains_key(&node)) > 0;
+            let is_contradicted = found.signatures.keys().any(|signer| {
+                self.others_covering(signer, id.log_index, |node| {
+                    found.signatures.contains_key(node)
+                }) > 0
+            });
             found.signatures.retain(|node, _| {
                 stolen
                     .get(node)
@@ -182,7 +200,9 @@ impl<'a> Collector<'a> {
             };
             LaterChange {
                 json: found.json,
+                log_index: id.log_index,
                 trust,
+                is_unsigned_withdrawal,
                 is_mistake: false,
                 withdrawal: None,
             }
@@ -191,41 +211,56 @@ impl<'a> Collector<'a> {
             changes,
             gaps: self.gaps(),
             problems,
+            unread,
             replaced_recovery_keys: self.replaced_recovery_keys,
         }
     }
 
     /// By node, the log index at which the others' logs show it as locked. The thief of a server can accuse the others
     /// too. So more logs must have an accusation than lack it, and one from a node that is not accused itself.
-    fn stolen_nodes(&self) -> BTreeMap<u64, u64> {
+    fn stolen_nodes(&self) -> BTreeMap<Writer, u64> {
         let mut accusations = Vec::from_iter(&self.stolen);
         accusations.retain(|((node, log_index), by)| {
             by.len()
-                > self.others_covering(*log_index, |other| other == *node || by.contains(&other))
+                > self.others_covering(node, *log_index, |other| {
+                    other == node || by.contains(other)
+                })
         });
-        let accused = BTreeSet::from_iter(accusations.iter().map(|((node, _), _)| *node));
+        let accused = BTreeSet::from_iter(accusations.iter().map(|((node, _), _)| node.clone()));
         accusations.retain(|(_, by)| !by.is_subset(&accused));
-        accusations.into_iter().rev().map(|(key, _)| *key).collect()
+        accusations
+            .into_iter()
+            .rev()
+            .map(|(key, _)| key.clone())
+            .collect()
     }
 
-    /// How many nodes have a verified log of this index, apart from the `skipped` ones.
-    fn others_covering(&self, log_index: u64, skipped: impl Fn(u64) -> bool) -> usize {
+    /// How many nodes in the cluster of `node` have a verified log of this index, apart from the `skipped` ones.
+    fn others_covering(
+        &self,
+        node: &Writer,
+        log_index: u64,
+        skipped: impl Fn(&Writer) -> bool,
+    ) -> usize {
         let covering = self.spans.iter().filter(|span| {
-            span.after < log_index && log_index <= span.through && !skipped(span.node)
+            span.node.cluster == node.cluster
+                && span.after < log_index
+                && log_index <= span.through
+                && !skipped(&span.node)
         });
-        BTreeSet::from_iter(covering.map(|span| span.node)).len()
+        BTreeSet::from_iter(covering.map(|span| &span.node)).len()
     }
 
-    fn extend_span(&mut self, node: u64, header: &Header, time: Timestamp) {
+    fn extend_span(&mut self, node: &Writer, header: &Header, time: Timestamp) {
         match self.spans.last_mut() {
             Some(span)
-                if self.is_span_open && span.node == node && span.through <= header.log_index =>
+                if self.is_span_open && span.node == *node && span.through <= header.log_index =>
             {
                 span.through = header.log_index;
                 span.last = time;
             }
             _ => self.spans.push(Span {
-                node,
+                node: node.clone(),
                 after: if header.item == 0 {
                     header.previous_index
                 } else {
@@ -241,12 +276,17 @@ impl<'a> Collector<'a> {
 
     fn add_change(&mut self, checked: CheckedEvent<'_>, header: &Header, event: ChangeEvent) {
         let is_signed = checked.signature != Signature::Missing;
+        let cluster = &checked.writer.cluster;
+        let member = |node| Writer {
+            cluster: cluster.clone(),
+            node,
+        };
         if is_signed
             && event.object == "member"
             && event.after.is_null()
             && let Ok(node) = event.name.parse()
         {
-            let index = self.removed.entry(node).or_insert(header.log_index);
+            let index = self.removed.entry(member(node)).or_insert(header.log_index);
             *index = header.log_index.min(*index);
         }
         if is_signed && event.object == "rotation" {
@@ -262,9 +302,9 @@ impl<'a> Collector<'a> {
             for node in &nodes(&event.after) - &nodes(&event.before) {
                 if node != checked.writer.node && self.stolen.len() < ACCUSATIONS_MAX {
                     self.stolen
-                        .entry((node, header.log_index))
+                        .entry((member(node), header.log_index))
                         .or_default()
-                        .insert(checked.writer.node);
+                        .insert(checked.writer.clone());
                 }
             }
         }
@@ -272,6 +312,15 @@ impl<'a> Collector<'a> {
             return;
         }
         let withdrawal = event.withdrawal(&self.baseline.cluster.trust_domain);
+        // A cluster with such low positions was never restored, so it cannot have continued this state.
+        let is_unrelated = *cluster != self.baseline.cluster.id && header.log_index < GAP;
+        let may_withdraw = !is_unrelated
+            && withdrawal
+                .as_ref()
+                .is_some_and(|withdrawal| match withdrawal {
+                    Withdrawal::Narrow(_) => !event.before.is_null(),
+                    other => !other.is_lift(),
+                });
         let budget = match (withdrawal.filter(|_| is_signed), event.restricted) {
             (None, _) => Budget::Others,
             (Some(Withdrawal::Narrow(_)), _) if event.before.is_null() => Budget::Others,
@@ -305,13 +354,16 @@ impl<'a> Collector<'a> {
             let bytes = &mut self.bytes[budget as usize];
             *bytes = bytes.saturating_add(checked.json.len());
             if *bytes > BYTES_MAX {
+                self.has_dropped_withdrawal |= may_withdraw;
                 return;
             }
         }
         let found = self.found.entry(id).or_insert_with(|| Found {
             json: checked.json.into(),
             signatures: BTreeMap::new(),
+            may_withdraw: false,
         });
+        found.may_withdraw |= may_withdraw;
         if !is_signed {
             self.unverified.insert(checked.writer.to_string());
             return;
@@ -325,7 +377,7 @@ impl<'a> Collector<'a> {
         }
         let known = found
             .signatures
-            .entry(checked.writer.node)
+            .entry(checked.writer.clone())
             .or_insert(checked.signature);
         *known = checked.signature.min(*known);
     }

@@ -1,12 +1,14 @@
 //! The changes that a cluster made after a backup, and the [`Withdrawal`]s among them that a restore applies.
 //!
-//! Only events that a member in the backup has signed are applied. An event that gives access back must meet more
-//! conditions (`collect`), because a false lock is an outage, but a false lift lets a thief back in.
+//! Only events that a member in the backup has signed are applied, and those of its `successors` on this machine. An
+//! event that gives access back must meet more conditions (`collect`), because a false lock is an outage, but a false
+//! lift lets a thief back in. Whatever may hide a withdrawal is reported, so that the caller can refuse.
 
 mod bounds;
 mod collect;
 mod event;
 mod net;
+mod successors;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +26,7 @@ use serde_json::json;
 use self::collect::Collector;
 pub use self::event::ChangeEvent;
 pub use self::net::Mistake;
+use self::successors::Successors;
 use crate::changes::describe::Describer;
 
 /// The state that a restore or a recovery begins with.
@@ -50,8 +53,10 @@ pub struct LaterChanges {
     pub changes: Vec<LaterChange>,
     /// The periods for which there is no verified log. The last one has no end.
     pub gaps: Vec<Period>,
-    /// Why events could not be read or verified.
+    /// Why events could not be read or verified, unless that is in `unread`.
     pub problems: Vec<String>,
+    /// What could not be read, although it may have withdrawals.
+    pub unread: Vec<String>,
     /// The IDs of the recovery keys that a server has replaced by another.
     pub replaced_recovery_keys: BTreeSet<String>,
 }
@@ -61,7 +66,11 @@ pub struct LaterChanges {
 pub struct LaterChange {
     /// Parsed values would need several times the memory.
     json: Box<[u8]>,
+    /// Its position in the Raft log.
+    pub log_index: u64,
     trust: Trust,
+    /// It may have taken access away, but no known key has signed it.
+    is_unsigned_withdrawal: bool,
     /// The operator wants it undone.
     pub is_mistake: bool,
     /// What a restore applies for it.
@@ -87,30 +96,49 @@ pub struct Period {
 }
 
 impl LaterChanges {
-    /// Reads and merges the admin logs of these audit directories. `derived` are further keys of the baseline's members.
+    /// Reads and merges the admin logs of these audit directories. `derived` are further keys of the baseline's members,
+    /// and those of the nodes of other clusters that ran on this machine.
     pub fn read(
         baseline: Baseline<'_>,
         derived: Vec<PublicKey>,
         directories: &[PathBuf],
         mistake: &Mistake,
     ) -> Self {
-        let keys: Vec<_> = baseline
+        let mut keys: Vec<_> = baseline
             .members
             .iter()
             .flat_map(|member| &member.audit_checkpoints)
             .filter_map(|checkpoint| PublicKey::parse(&checkpoint.key))
-            .chain(derived)
             .filter(|key| key.writer.cluster == baseline.cluster.id)
+            .chain(derived)
             .collect();
+        let successors = Successors::find(baseline.cluster, &keys, directories);
+        keys.retain(|key| {
+            key.writer.cluster == baseline.cluster.id
+                || successors.real.contains(&key.writer.cluster)
+        });
         let mut collector = Collector::new(baseline);
-        let mut problems = Vec::new();
+        let (mut problems, mut unread) = (Vec::new(), Vec::new());
+        let saved_at = Timestamp::from_millis(baseline.at_ms);
         for directory in directories {
-            match read_admin_log(directory, &keys, &mut |event| collector.add(event)) {
-                Ok(found) => problems.extend(found),
-                Err(error) => problems.push(format!("{}: {error}", directory.display())),
+            let read = read_admin_log(directory, &keys, &mut |event| {
+                if !successors.drills.contains(&event.writer.cluster) {
+                    collector.add(event);
+                }
+            });
+            match read {
+                Ok(found) => {
+                    for damage in found {
+                        match damage.ended.is_some_and(|ended| ended < saved_at) {
+                            true => problems.push(damage.text),
+                            false => unread.push(damage.text),
+                        }
+                    }
+                }
+                Err(error) => unread.push(format!("{}: {error}", directory.display())),
             }
         }
-        let mut later = collector.finish(problems);
+        let mut later = collector.finish(problems, unread);
         net::select(
             &mut later.changes,
             &baseline.cluster.trust_domain,
@@ -118,6 +146,13 @@ impl LaterChanges {
             mistake,
         );
         later
+    }
+
+    /// The changes that may have taken access away, and that are not applied only because no known key has signed them.
+    pub fn unverified_withdrawals(&self) -> impl Iterator<Item = &LaterChange> {
+        self.changes
+            .iter()
+            .filter(|change| change.is_unsigned_withdrawal && !change.is_mistake)
     }
 
     /// What a restore applies, in order.
@@ -165,7 +200,9 @@ pub fn withdrawals_of(
             });
             later.changes.push(LaterChange {
                 json: event.to_string().into_bytes().into(),
+                log_index: record.log_index,
                 trust: Trust::Lifts,
+                is_unsigned_withdrawal: false,
                 is_mistake: false,
                 withdrawal: None,
             });

@@ -27,9 +27,12 @@ fn key(node: u64, secret: &[u8]) -> SigningKey {
     )
 }
 
-/// Log entry N is from second N.
+/// A restored cluster continues at such a log index.
+const RESTORED: i64 = 1 << 50;
+
+/// Log entry N is from second N, also after a restore.
 fn at(log_index: i64) -> Timestamp {
-    Timestamp::from_seconds(1_800_000_000 + log_index)
+    Timestamp::from_seconds(1_800_000_000 + log_index % RESTORED)
 }
 
 struct Node {
@@ -43,16 +46,35 @@ impl Node {
     }
 
     fn start(folder: TempDir, node: u64, secret: &[u8]) -> Self {
+        Self::with_key(folder, key(node, secret))
+    }
+
+    /// Node 2 of a cluster that was restored from another, and its key.
+    fn restored(cluster: &str, from: &str, is_drill: bool) -> (Self, PublicKey) {
+        let key = SigningKey::derive(
+            Writer {
+                cluster: cluster.into(),
+                node: 2,
+            },
+            b"on this machine",
+        );
+        let public = key.public().clone();
+        let node = Self::with_key(tempfile::tempdir().unwrap(), key);
+        let mut events = Events::default();
+        events
+            .add("cluster_epoch")
+            .field("from_cluster", from)
+            .field("drill", is_drill);
+        node.log.append(at(20), &events).unwrap();
+        (node, public)
+    }
+
+    fn with_key(folder: TempDir, key: SigningKey) -> Self {
         let retention = Retention {
             bytes: 1 << 30,
             age: Duration::MAX,
         };
-        let log = Log::new(
-            folder.path(),
-            LogName::Admin,
-            Arc::new(key(node, secret)),
-            retention,
-        );
+        let log = Log::new(folder.path(), LogName::Admin, Arc::new(key), retention);
         Self { folder, log }
     }
 
@@ -107,6 +129,10 @@ fn read(nodes: &[&Node]) -> LaterChanges {
 }
 
 fn read_undoing(nodes: &[&Node], mistake: &Mistake) -> LaterChanges {
+    read_with(nodes, Vec::new(), mistake)
+}
+
+fn read_with(nodes: &[&Node], derived: Vec<PublicKey>, mistake: &Mistake) -> LaterChanges {
     let members = [1, 2].map(|node| Member {
         audit_checkpoints: vec![AuditCheckpoint {
             note: String::new(),
@@ -129,7 +155,7 @@ fn read_undoing(nodes: &[&Node], mistake: &Mistake) -> LaterChanges {
     };
     LaterChanges::read(
         baseline,
-        Vec::new(),
+        derived,
         &Vec::from_iter(nodes.iter().map(|node| node.folder.path().to_owned())),
         mistake,
     )
@@ -288,6 +314,63 @@ fn read_events_signed_after_a_crash_lock_but_do_not_lift() {
         .change(12, "lock", LIFT, "a");
     let restarted = Node::start(crashed.folder, 1, SECRET).signed(13, LOCK, "b");
     assert_eq!(applied(&[&restarted]), ["lock a", "lock b"]);
+}
+
+#[test]
+fn read_applies_the_changes_of_earlier_restores_on_this_machine() {
+    let original = Node::new(2, SECRET).signed(11, LOCK, "a");
+    let (first, first_key) = Node::restored("first", "c", false);
+    let first = first
+        .signed(RESTORED + 21, LIFT, "a")
+        .signed(RESTORED + 22, LOCK, "b");
+    let (second, second_key) = Node::restored("second", "first", false);
+    let second = second.signed(2 * RESTORED + 23, LOCK, "c");
+    let (drill, drill_key) = Node::restored("drill", "c", true);
+    let drill = drill
+        .signed(3 * RESTORED + 24, LIFT, "b")
+        .signed(3 * RESTORED + 25, LOCK, "d");
+    let (other, other_key) = Node::restored("other", "unrelated", false);
+    let other = other.signed(4 * RESTORED + 26, LIFT, "c");
+    let nodes = [&original, &first, &second, &drill, &other];
+
+    let keys = vec![first_key, second_key, drill_key, other_key];
+    let later = read_with(&nodes, keys, &Mistake::default());
+    assert_eq!(names(&later), ["lock a", "lift a", "lock b", "lock c"]);
+    assert_eq!(later.unverified_withdrawals().count(), 0);
+
+    let elsewhere = read(&nodes);
+    assert_eq!(names(&elsewhere), ["lock a"]);
+    let unverified = elsewhere
+        .unverified_withdrawals()
+        .map(|change| change.event().name);
+    assert_eq!(Vec::from_iter(unverified), ["b", "c", "d"]);
+}
+
+#[test]
+fn read_unknown_key_is_reported_only_for_withdrawals_that_no_other_log_has() {
+    let known = Node::new(1, SECRET).signed(11, LOCK, "a");
+    let newer = Node::new(3, SECRET)
+        .signed(11, LOCK, "a")
+        .signed(12, LIFT, "a")
+        .values(13, "entry", "new", Value::Null, entry("web"));
+    assert_eq!(read(&[&known, &newer]).unverified_withdrawals().count(), 0);
+    assert_eq!(read(&[&newer]).unverified_withdrawals().count(), 1);
+}
+
+#[test]
+fn read_damage_counts_as_unread_unless_it_is_older_than_the_backup() {
+    // The backup has no key of node 3.
+    for id in [1, 3] {
+        let node = Node::new(id, SECRET)
+            .signed(5, LOCK, "a")
+            .signed(6, LOCK, "b")
+            .signed(11, LOCK, "c");
+        for (segment, unread) in [(0, 0), (2, 1)] {
+            std::fs::remove_dir_all(node.segment(segment).join("tile/entries")).unwrap();
+            let later = read(&[&node]);
+            assert_eq!(later.unread.len(), unread, "{later:?}");
+        }
+    }
 }
 
 proptest! {

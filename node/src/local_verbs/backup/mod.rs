@@ -62,7 +62,11 @@ pub(super) fn inspect(file: &BackupFile, host: &mut Host<'_>) -> anyhow::Result<
 
 pub(super) fn verify(verb: &BackupVerify, host: &mut Host<'_>) -> anyhow::Result<()> {
     let input = Input::named(&verb.backup.file, &mut *host.stdin);
-    let backup = Backup::open(input, &backup::Wanted::default(), || {
+    let wanted = backup::Wanted {
+        picks_cluster: true,
+        ..Default::default()
+    };
+    let backup = Backup::open(input, &wanted, || {
         recovery_key::read(verb.recovery_key_file.as_ref())
     })?;
     let mut report = Report::new(Path::new(&backup.name), backup.bytes, &backup.survey, true);

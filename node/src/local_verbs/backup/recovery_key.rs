@@ -138,6 +138,7 @@ pub(in crate::local_verbs) fn wanted(flags: &RestoreFlags, now: i64) -> anyhow::
     Ok(Wanted {
         before_s: flags.undo_from.map(|time| time.start(now).seconds()),
         newer_key: file.map(|file| read(Some(file))).transpose()?,
+        picks_cluster: false,
     })
 }
 
