@@ -47,6 +47,7 @@ fn payments() -> Department {
             join_tokens: 1,
             signatures_per_second: 7,
             clusters: Vec::new(),
+            has_cluster: false,
         }),
         ..Department::default()
     }
@@ -245,7 +246,7 @@ fn invite_department_that_is_new_asks_for_its_kind() {
 #[test]
 fn first_cluster_of_a_department_that_is_not_isolated_needs_consent() {
     let (mut attached, mut isolated) = (payments(), payments());
-    attached.usage.get_or_insert_default().clusters = vec![Default::default()];
+    attached.usage.get_or_insert_default().has_cluster = true;
     isolated.trust_domain = "pay.test".into();
     for (line, method) in [
         ("department enrol payments -write -", ENROL),

@@ -51,6 +51,8 @@ impl DepartmentsService {
         let Self { state, meter, .. } = self;
         let clock = state.consensus().clock();
         let mut usage = observe::usage(directory, meter, department, is_own, clock.boottime());
+        usage.has_cluster =
+            !is_own && chancery_department::clusters::is_bound(directory, department);
         let records = directory.departments().health();
         for record in records.filter(|record| {
             !is_own

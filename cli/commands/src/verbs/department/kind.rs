@@ -66,10 +66,7 @@ impl DepartmentKind {
         existing: &Department,
     ) -> Result<(), CliError> {
         let name = printable(&existing.name);
-        let has_cluster = existing
-            .usage
-            .iter()
-            .any(|usage| !usage.clusters.is_empty());
+        let has_cluster = existing.usage.iter().any(|usage| usage.has_cluster);
         let (is, flag) = match existing.trust_domain.is_empty() {
             true if self.isolated => ("shares this trust domain", "-isolated"),
             true if !self.shared_trust_domain && !has_cluster => {
