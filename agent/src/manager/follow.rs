@@ -130,10 +130,10 @@ impl RegistryFollower {
         }
     }
 
-    /// Forgets what the previous process has served, if the host was locked, banned or evicted meanwhile.
+    /// Forgets what the previous process has served, if the host was banned or evicted meanwhile.
     fn check_refusal(&self, status: &Status) {
         let is_refused = denial_reason(status).is_some_and(|why| why != Reason::AgentExpired);
-        if (is_refused || is_host_locked(status)) && lock(&self.saved).take().is_some() {
+        if is_refused && !is_host_locked(status) && lock(&self.saved).take().is_some() {
             self.agent.restart_cache.clear();
         }
     }
@@ -269,10 +269,11 @@ impl RegistryFollower {
 
     /// Takes all identities from the workloads of a locked host. They keep the bundles.
     fn withdraw(&mut self) {
-        *lock(&self.saved) = None;
+        let saved = lock(&self.saved).take().map(Arc::new);
         self.agent.restart_cache.clear();
         self.resume.holds.clear();
-        let known = self.registry.borrow().clone();
+        // The SVIDs of the previous process go with their entries too, so an unlock does not bring them back.
+        let known = self.registry.borrow().clone().or(saved);
         if let Some(known) = known.filter(|known| !known.entries.is_empty()) {
             tracing::warn!("this host is locked; withdrawing all SVIDs");
             self.registry.send_replace(Some(Arc::new(Registry {

@@ -351,6 +351,8 @@ impl JwtSvids {
                 }
                 Ok((_, token)) if token.has_expired(now) => {}
                 Ok(token) => valid.push(token),
+                // The entry is deleted or locked, and the agent's stream has not said so yet.
+                Err(status) if status.code() == Code::NotFound && !valid.is_empty() => {}
                 Err(status) if is_definite(&status) && !servers::is_of_department(&status) => {
                     return Err(status);
                 }

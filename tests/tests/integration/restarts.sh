@@ -102,14 +102,19 @@ tokens() {
 # A busy server may answer too late, so the caller repeats this.
 learns_of_a_lock_first() {
     eventually serves /pay || return
+    local before status=0
+    before=$(certificate)
     stop web
     at 1 lock -host web -reason test
     : >web.log
     run_agent web
     eventually grep -q 'this host is locked' web.log || return
-    cp web.log while-locked
+    ! grep 'from before the restart' web.log || status=1
+    eventually refuses 'no identity' chancery-agent api fetch x509 -socketPath "$SOCKET" || exit
     at 1 unlock -host web
-    ! grep 'from before the restart' while-locked
+    eventually certificate || return
+    [ "$(<last)" != "$before" ] || exit
+    return "$status"
 }
 
 locked_while_stopped() {

@@ -30,6 +30,9 @@ fn fake_server(permits: usize) -> (Arc<FakeServer>, JwtSvids) {
                 if server.is_refusing.load(Ordering::SeqCst) {
                     return Err(Status::unimplemented("disabled"));
                 }
+                if entry.id == "withdrawn" {
+                    return Err(Status::not_found("entry not found or not authorized"));
+                }
                 let permit = server.permits.acquire().await;
                 permit
                     .map_err(|_| Status::unavailable("no server"))?
@@ -333,6 +336,22 @@ async fn get_token_whose_renewal_is_refused_fails_and_forgets_it() {
     let status = get().await.expect_err("is refused");
     assert_eq!(status.code(), tonic::Code::Unimplemented);
     assert_eq!(tokens.count(), 0);
+}
+
+#[tokio::test]
+async fn get_all_leaves_out_a_withdrawn_entry_unless_it_is_the_first() {
+    let host = Host::default().entry("a", &["unix:uid:1"], "");
+    let snapshot = host.entry("withdrawn", &["unix:uid:1"], "").snapshot();
+    let (_server, tokens) = fake_server(1);
+    let get = |ids: [&str; 2]| {
+        let entries = ids.map(|id| Arc::clone(&snapshot.identities[id].entry));
+        tokens.get_all(entries.to_vec(), audience(&["x"]), &snapshot.bundle)
+    };
+    let some = get(["a", "withdrawn"]).await.expect("the first is signed");
+    let ids: Vec<_> = some.iter().map(|(entry, _)| entry.id.as_str()).collect();
+    assert_eq!(ids, ["a"]);
+    let status = get(["withdrawn", "a"]).await.expect_err("is refused");
+    assert_eq!(status.code(), Code::NotFound);
 }
 
 #[tokio::test]
