@@ -274,7 +274,12 @@ async fn agent_run_in_data_dir_of_running_agent_exits_and_names_it() -> anyhow::
     let host = Host::start(&cluster).await?;
     create(&cluster, &host, "/a", 0).await?;
     serves(&host, &["spiffe://example.org/a"]).await?;
-    let state = std::fs::read(host.state())?;
+    // The running agent may still be adding the cluster's members to this file.
+    let stored_key = || {
+        let state: serde_json::Value = serde_json::from_slice(&std::fs::read(host.state())?)?;
+        state["key"].as_str().map(str::to_owned).context("a key")
+    };
+    let key = stored_key()?;
     let config = host.config().display().to_string();
     let second = host.command(&["run", "-config", &config])?.output()?;
     ensure!(!second.status.success());
@@ -282,7 +287,7 @@ async fn agent_run_in_data_dir_of_running_agent_exits_and_names_it() -> anyhow::
     for said in [&folder, "another agent (process "] {
         ensure!(text(&second).contains(said), "{}", text(&second));
     }
-    ensure!(std::fs::read(host.state())? == state);
+    ensure!(stored_key()? == key);
     serves(&host, &["spiffe://example.org/a"]).await
 }
 

@@ -189,7 +189,7 @@ async fn load_that_may_displace_audit_events_needs_the_flag() -> anyhow::Result<
     ensure!(node.metric(|of| of.contains("/CreateJoinToken"))? == 0.0);
 
     check_output(&sign(&["run"], &[])?, 0, "sign: ")?;
-    let flags = ["--set=batch=500", "--set=agents=2"];
+    let flags = ["--set=batch=500", "--set=rate=3", "--set=agents=2"];
     check_output(&sign(&["run"], &flags)?, 1, "add --displace-audit-events")?;
     let flags = [&flags[..], &["--displace-audit-events"]].concat();
     check_output(&sign(&["run"], &flags)?, 0, "sign: ")?;
