@@ -23,6 +23,9 @@ pub struct Scenario {
     pub write_ms: (u64, u64),
     /// What happens to the leader.
     pub leader: Leader,
+    /// Whether that waits until every node has compared its clock with the others. In the first second of a
+    /// node it has not, and its writes as the leader wait for that.
+    pub waits_for_clocks: bool,
 }
 
 /// Whose disk is slow.
@@ -61,6 +64,11 @@ pub enum Leader {
 pub async fn run(world: &Arc<World>, founders: u64, scenario: Scenario) -> Result<End, Stuck> {
     world.form(founders).await?;
     world.write(2, create_entry("before"), LIMIT).await?;
+    if scenario.waits_for_clocks {
+        let offset = |id| world.running(id)?.consensus.clock_offset_ms();
+        let are_compared = || (1..=founders).all(|id| offset(id).is_some());
+        world.until(LIMIT, "compared clocks", are_compared).await?;
+    }
     let leader = world.leader().map(|(id, _)| id);
     let leader = leader.ok_or_else(|| Stuck("no node leads".into()))?;
     let before = term(world, leader)?;

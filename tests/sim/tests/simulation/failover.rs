@@ -14,6 +14,7 @@ fn mostly_takes(expected: u64, seeds: u64, slow: Slow, write_ms: (u64, u64), lea
         slow,
         write_ms,
         leader,
+        waits_for_clocks: false,
     };
     let terms_of = |seed| {
         let report = run_failover(seed, scenario).expect("a runtime and a directory for the run");
@@ -36,6 +37,7 @@ fn always_takes(expected: u64, leader: Leader) -> [Duration; 10] {
         slow: Slow::All,
         write_ms: (0, 2),
         leader,
+        waits_for_clocks: leader == Leader::Killed,
     };
     let run = |seed| run_failover(seed, scenario).expect("a runtime and a directory for the run");
     let mut reports = (1_u64..)
@@ -107,6 +109,7 @@ fn hand_over_that_no_follower_can_win_ends_with_a_leader() {
         slow: Slow::All,
         write_ms: (0, 2),
         leader: Leader::HandsOverInVain,
+        waits_for_clocks: false,
     };
     for seed in 1..=8 {
         let report = run_failover(seed, scenario).expect("a runtime and a directory for the run");
