@@ -2,6 +2,7 @@
 
 use chancery_api::chancery::peer::v1::control_server::ControlServer;
 use chancery_api::chancery::peer::v1::raft_server::RaftServer;
+use chancery_api::chancery::peer::v1::streams_server::StreamsServer;
 use chancery_transport::{Limits, ListenError, PeerTls, Services, TcpPort, serve_peers};
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -10,7 +11,7 @@ use crate::peer_keys::PeerKeys;
 use crate::peers::MESSAGE_BYTES_MAX;
 use crate::server::{PeerServer, pinned_only};
 
-/// Serves `Raft`, `Control` and the `others` behind [`pinned_only`], until `stop`.
+/// Serves `Raft`, `Streams`, `Control` and the `others` behind [`pinned_only`], until `stop`.
 pub fn serve(
     port: TcpPort,
     tls: PeerTls,
@@ -23,6 +24,11 @@ pub fn serve(
     let services = others
         .with(
             RaftServer::new(peers.clone())
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(MESSAGE_BYTES_MAX),
+        )
+        .with(
+            StreamsServer::new(peers.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         )

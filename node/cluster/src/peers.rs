@@ -15,6 +15,7 @@ use chancery_api::chancery::peer::v1::agents_client::AgentsClient;
 use chancery_api::chancery::peer::v1::control_client::ControlClient;
 use chancery_api::chancery::peer::v1::custody_client::CustodyClient;
 use chancery_api::chancery::peer::v1::raft_client::RaftClient;
+use chancery_api::chancery::peer::v1::streams_client::StreamsClient;
 use chancery_base::errors::chain;
 use chancery_transport::{ConnectError, PeerTls, PinPolicy};
 use futures::stream::BoxStream;
@@ -344,6 +345,12 @@ impl GrpcPeers {
     }
 }
 
+fn streams_client(channel: Channel) -> StreamsClient<Channel> {
+    StreamsClient::new(channel)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}
+
 fn raft_client(channel: Channel) -> RaftClient<Channel> {
     RaftClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -408,7 +415,7 @@ impl PeerTransport for GrpcPeers {
             };
             exchange.keep_open(|requests| {
                 Box::pin(async move {
-                    let answers = raft_client(channel).exchange(requests).await?;
+                    let answers = streams_client(channel).exchange(requests).await?;
                     Ok(answers.into_inner().boxed())
                 })
             });

@@ -12,6 +12,7 @@ use chancery_api::chancery::peer::v1::control_server::Control;
 use chancery_api::chancery::peer::v1::exchange_request::Call;
 use chancery_api::chancery::peer::v1::exchange_response::Answer;
 use chancery_api::chancery::peer::v1::raft_server::Raft as RaftService;
+use chancery_api::chancery::peer::v1::streams_server::Streams;
 use chancery_grpc_service::grpc_service;
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::{History, Types, runtime};
@@ -302,8 +303,7 @@ impl Callee for StreamCallee {
 }
 
 #[grpc_service]
-impl RaftService for PeerServer {
-    type CatchUpStream = StateChunks;
+impl Streams for PeerServer {
     type ExchangeStream = BoxStream<'static, Result<wire::ExchangeResponse, Status>>;
 
     async fn exchange(
@@ -321,6 +321,11 @@ impl RaftService for PeerServer {
         let requests = request.into_inner().boxed();
         Ok(Response::new(exchange::answers(callee, requests, leaving)))
     }
+}
+
+#[grpc_service]
+impl RaftService for PeerServer {
+    type CatchUpStream = StateChunks;
 
     async fn append(
         &self,
