@@ -1,5 +1,6 @@
 # shellcheck shell=bash
 # The scenario of full_port.rs.
+# shellcheck disable=SC2119 # The flags of first are optional.
 set -u
 # shellcheck source=tests/tests/integration/scenario.sh
 . "$(dirname "$0")/scenario.sh"
