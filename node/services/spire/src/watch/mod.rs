@@ -12,7 +12,7 @@
 //! has returned; the agent opens the next one at any node. A stream never ends with a denial: the
 //! gate returns that when the agent opens the next stream.
 //!
-//! A stream with [`heartbeats`] keeps its connection open. Whenever the connection reaches its maximum
+//! A stream with heartbeats keeps its connection open. Whenever the connection reaches its maximum
 //! age, the stream does what a new one would do: it authorizes the agent, and confirms its state.
 
 mod admin_ids;
