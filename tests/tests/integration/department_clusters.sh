@@ -19,6 +19,7 @@ three_servers() {
     at 2 invite server -count 2 >servers
     for n in 3 4; do set_up "$n" join <servers; start "$n"; done
     eventually has_voters 2
+    eventually prints '^3 attested' at 1 agent count
 }
 recover() { chancery cluster recover -config "$1/chancery.toml" -yes "${@:2}"; }
 
@@ -41,6 +42,8 @@ second_cluster() {
 
 lost_server() {
     three_servers
+    # The parent must know which of its agents is node 3, to remove it later.
+    eventually at 1 lock -server shop/3 -reason test -dryRun
     refuses -force at 2 invite server -replaces 3
     stop 4
     stop 1

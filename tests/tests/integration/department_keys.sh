@@ -139,8 +139,12 @@ TOML
     at "$1" x509 mint -spiffeID "$id" -write own
     eventually at "$2" x509 mint -spiffeID "$S$3" -write forged
     eventually is_served own
-    if is_served forged; then return 1; fi
-    eventually grep 'the CA of another cluster signed' web.log
+    eventually refuses_forged_broker
+}
+# On a busy machine, an attempt can end before the agent has seen the certificate.
+refuses_forged_broker() {
+    if is_served forged; then exit 1; fi
+    grep 'the CA of another cluster signed' web.log
 }
 
 forged_broker() {
