@@ -1,5 +1,4 @@
-//! Runs the example on a page of `docs/guides/agent/`: one node and one agent, with paths and ports of its
-//! own.
+//! Runs the example in a section of the manual: one node and one agent, with paths and ports of its own.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -70,13 +69,13 @@ pub fn wheel_program(name: &str) -> anyhow::Result<PathBuf> {
 }
 
 impl Example {
-    /// Starts the cluster and the agent for a page of `docs/guides/agent`. The agent's configuration ends with
-    /// the page's block for it, if there is one, and `more`.
+    /// Starts the cluster and the agent for a section, given as `PAGE#ANCHOR` below `docs`. The agent's
+    /// configuration ends with the section's block for it, if there is one, and `more`.
     ///
     /// # Errors
     /// They do not start.
-    pub async fn start(name: &str, more: &str) -> anyhow::Result<Self> {
-        let page = format!("docs/guides/agent/{name}.md");
+    pub async fn start(section: &str, more: &str) -> anyhow::Result<Self> {
+        let page = format!("docs/{section}");
         let mut pages = Pages::read(std::slice::from_ref(&page))?;
         let place = Place {
             dir: tempfile::tempdir()?,
@@ -269,7 +268,7 @@ impl Example {
         )
     }
 
-    /// Checks that the test has used every block of the page.
+    /// Checks that the test has used every block of the section.
     ///
     /// # Errors
     /// It has not.

@@ -17,12 +17,24 @@ ROOT = Path(__file__).resolve().parents[3]
 T = TypeVar("T")
 
 
+def read_page(address: str) -> str:
+    """The text of a page, or with `PAGE#ANCHOR` that of one section and its subsections."""
+    page, _, anchor = address.partition("#")
+    text = (ROOT / page).read_text()
+    if not anchor:
+        return text
+    for heading in re.finditer(r"^(##+) (.*)\n", text, re.MULTILINE):
+        if re.sub(r"[^\w -]", "", heading[2].lower()).replace(" ", "-") == anchor:
+            return re.split(rf"^#{{2,{len(heading[1])}}} ", text[heading.end() :], flags=re.MULTILINE)[0]
+    raise LookupError(f"{page} has no heading #{anchor}")
+
+
 class Page:
-    """The code blocks of a page, with its example hosts and paths replaced."""
+    """The code blocks of a page or a section, with its example hosts and paths replaced."""
 
     def __init__(self, path: str, replacements: dict[str, str]) -> None:
         self.path = path
-        text = (ROOT / path).read_text()
+        text = read_page(path)
         for old, new in replacements.items():
             text = changed(text, old, new)
         self.blocks: list[str] = re.findall(r"^```\w*\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)

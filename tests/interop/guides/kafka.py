@@ -1,4 +1,4 @@
-"""Runs docs/guides/agent/kafka.md with Kafka. Needs Java, Maven, jq, and programs in CHANCERY_BIN_DIR or from `make build`."""
+"""Runs docs/guides/agent/services.md#kafka with Kafka. Needs Java, Maven, jq, and programs in CHANCERY_BIN_DIR or from `make build`."""
 
 import base64
 import json
@@ -48,7 +48,7 @@ def main() -> None:
             "unix:user:kafka": f"{selector} -x509SVIDTTL 90",
             "unix:user:shop": f"{selector} -jwtSVIDTTL {TOKEN_TTL}",
         }
-        page = Page("docs/guides/agent/kafka.md", replacements)
+        page = Page("docs/guides/agent/services.md#kafka", replacements)
         shell = with_tools(start_cluster(shell, 'issuance.jwt_issuer = "https://oidc.example.org"', [OTHER]))
         shell.run(page.block("# On a node of the cluster"))
         broker = start_broker(page, shell, controller, mutual)
@@ -64,14 +64,18 @@ def main() -> None:
         shell.fails(changed(once, SHOP, OTHER), page.block("TopicAuthorizationException").strip())
         broker.logs(f"Principal = User:{OTHER} is Denied")
         shell.fails(changed(once, "token=kafka", "token=vault"), "invalid_token")
-        page.finish()
 
-        print("-- mutual TLS does not tell SVIDs apart", flush=True)
+        print("-- mutual TLS tells two workloads apart by their subjects", flush=True)
+        shell.run(page.block("# For mutual TLS"))
         keystore = f"security.protocol=SSL\nssl.keystore.type=PEM\nssl.keystore.location={folder}/shop-svid/current/both.pem\n"
         (folder / "shop.properties").write_text(properties + keystore)
-        shell.fails(changed(changed(once, f":{spiffe}", f":{mutual}"), "-signal", "-combinedFile both.pem -signal"), "AuthorizationException")
-        broker.logs("Principal = User:O=SPIRE,C=US is Denied")
+        once = changed(changed(once, f":{spiffe}", f":{mutual}"), "-signal", "-combinedFile both.pem -signal")
+        shell.run(changed(once, "<<<refused", "<<<'mutual order'"))
+        assert "mutual order" in records(shell)
+        shell.fails(changed(once, SHOP, OTHER), "AuthorizationException")
+        broker.logs(f"Principal = User:UID={OTHER},O=SPIRE,C=US is Denied")
         assert "refused" not in records(shell)
+        page.finish()
     print("ok")
 
 

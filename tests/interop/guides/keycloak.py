@@ -1,4 +1,4 @@
-"""Runs docs/guides/oidc/keycloak.md with Keycloak. Needs Java, Maven, curl, jq, and programs in CHANCERY_BIN_DIR or from `make build`."""
+"""Runs docs/guides/relying-parties.md#keycloak with Keycloak. Needs Java, Maven, curl, jq, and programs in CHANCERY_BIN_DIR or from `make build`."""
 
 import base64
 import html
@@ -41,7 +41,7 @@ def main() -> None:
             "/etc/chancery/keycloak-ca.pem": certificate,
             "/etc/keycloak/bundle-endpoint-ca.pem": certificate,
         }
-        page = Page("docs/guides/oidc/keycloak.md", replacements)
+        page = Page("docs/guides/relying-parties.md#keycloak", replacements)
         config = page.block("[federation.bundle_endpoint]") + page.block("[issuance]") + page.block("[[sign_in.people]]")
         shell = start_cluster(shell, config, [WEB, OTHER, SUPERVISOR])
         step("Keycloak starts")

@@ -1,4 +1,4 @@
-"""Runs docs/guides/oidc/ssh.md with OpenBao and OpenSSH. Needs root, and programs in CHANCERY_BIN_DIR or from `make build`."""
+"""Runs docs/guides/relying-parties.md#ssh with OpenBao and OpenSSH. Needs root, and programs in CHANCERY_BIN_DIR or from `make build`."""
 
 import os
 import re
@@ -26,7 +26,7 @@ def main() -> None:
     oidc_port, bao_port, ssh_port = free_ports(3)
     issuer = f"https://127.0.0.1:{oidc_port}"
     destination = f"-F ssh_config -p {ssh_port} deploy@127.0.0.1"
-    page = Page("docs/guides/oidc/ssh.md", {"https://oidc.example.org": issuer, "deploy@host.example.org": destination})
+    page = Page("docs/guides/relying-parties.md#ssh", {"https://oidc.example.org": issuer, "deploy@host.example.org": destination})
     with workspace() as shell:
         config = f"""
             issuance.jwt_issuer = "{issuer}"

@@ -1,4 +1,4 @@
-"""The code blocks of docs/guides/mcp-clients.md."""
+"""The code blocks of docs/guides/mcp-clients.md#use-stock-software."""
 
 import re
 from types import SimpleNamespace
@@ -6,10 +6,11 @@ from types import SimpleNamespace
 from processes import ROOT
 
 PAGE = ROOT / "docs/guides/mcp-clients.md"
+SECTION = PAGE.read_text().split("\n## Use stock software\n")[1].split("\n## ")[0]
 
 
 def blocks(language: str) -> list[str]:
-    found = re.findall(rf"^```{language}\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+    found = re.findall(rf"^```{language}\n(.*?)^```$", SECTION, re.MULTILINE | re.DOTALL)
     assert found, f"{PAGE} has no block of {language}"
     return found
 

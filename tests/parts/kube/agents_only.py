@@ -1,4 +1,4 @@
-"""Follows docs/guides/kubernetes/agents-only.md, with a server that is a process outside Kubernetes."""
+"""Follows docs/reference/helm-chart.md#agents-only, with a server that is a process outside Kubernetes."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -9,7 +9,7 @@ from shapes import MAIN_GUIDE, NODE, Shape, mutual_tls, outside_host
 
 FOLDER = DIR / "central"
 ADDRESS = f"{NODE}:18081"
-EDGE = Shape(Release("edge"), "guides/kubernetes/agents-only.md", f"env SPIRE_SERVER_PRIVATE_SOCKET={FOLDER}/api.sock chancery")
+EDGE = Shape(Release("edge"), "reference/helm-chart.md#agents-only", f"env SPIRE_SERVER_PRIVATE_SOCKET={FOLDER}/api.sock chancery")
 
 
 @contextmanager

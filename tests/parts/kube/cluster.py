@@ -26,8 +26,8 @@ class Failed(Exception):
     """A command failed."""
 
 
-def run(*words: str | Path, stdin: str = "") -> str:
-    done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=600, check=False)
+def run(*words: str | Path, stdin: str = "", seconds: int = 600) -> str:
+    done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=seconds, check=False)
     if done.returncode != 0:
         raise Failed(f"{' '.join(map(str, words))}: {done.stdout}{done.stderr}")
     return done.stdout
@@ -92,9 +92,21 @@ def add_volumes(prefix: str, count: int) -> None:
         apply("PersistentVolume", folder.name, spec=spec)
 
 
+def read_page(address: str) -> str:
+    """The text of a page, or with `PAGE#ANCHOR` that of one section and its subsections."""
+    page, _, anchor = address.partition("#")
+    text = Path("docs", page).read_text()
+    if not anchor:
+        return text
+    for heading in re.finditer(r"^(##+) (.*)\n", text, re.MULTILINE):
+        if re.sub(r"[^\w -]", "", heading[2].lower()).replace(" ", "-") == anchor:
+            return re.split(rf"^#{{2,{len(heading[1])}}} ", text[heading.end() :], flags=re.MULTILINE)[0]
+    raise LookupError(f"{page} has no heading #{anchor}")
+
+
 def documented(page: str, index: int = 0) -> str:
     """A YAML example from the docs."""
-    return str(re.findall(r"```yaml\n(.*?)```", Path("docs", page).read_text(), re.S)[index])
+    return str(re.findall(r"```yaml\n(.*?)```", read_page(page), re.S)[index])
 
 
 class Api:

@@ -18,7 +18,7 @@ def agent_id(node: str) -> str:
 
 def secret_store() -> None:
     (PKI / "admin.conf").chmod(0o600)
-    page = Path("docs/guides/agent/svid-stores.md").read_text().replace("\\\n", "")
+    page = Path("docs/guides/agent/files.md").read_text().replace("\\\n", "")
     with agent("store", pod_token("store", "node-store"), f"[svid_store.k8s_secret]\n{CREDENTIALS}") as log:
         until_serving("store")
         create = re.findall(r"^chancery (.*k8s_secret:name:ingress-tls)$", page, re.M)[0].replace("spiffe://example.org/host", agent_id("node-store"))

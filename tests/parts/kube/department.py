@@ -1,4 +1,4 @@
-"""Follows docs/guides/kubernetes/department.md, with a parent that is another release behind a node port."""
+"""Follows docs/reference/helm-chart.md#a-departments-cluster, with a parent that is another release behind a node port."""
 
 import json
 import shutil
@@ -14,7 +14,7 @@ from upgrades import is_ready
 
 PORT = 30081
 SERVERS = Release("shop")
-SHOP = Shape(SERVERS, "guides/kubernetes/department.md", "kubectl -n parent exec chancery-server-0 -- chancery")
+SHOP = Shape(SERVERS, "reference/helm-chart.md#a-departments-cluster", "kubectl -n parent exec chancery-server-0 -- chancery")
 
 
 def install_parent(parent: Release) -> None:

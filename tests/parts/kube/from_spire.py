@@ -1,4 +1,4 @@
-"""Follows docs/guides/kubernetes/from-spire.md while two workloads make handshakes.
+"""Follows docs/guides/migration.md#from-spires-helm-charts while two workloads make handshakes.
 
 The chart in spire-chart/ stands in for SPIRE's. It runs the programs in SPIRE_BIN_DIR, or else Chancery's under SPIRE's names.
 There is no controller manager, so the step creates SPIRE's entries itself.
@@ -42,7 +42,7 @@ def from_spire() -> None:
 
 
 def follow_guide(servers: Release, before: set[str]) -> None:
-    page = "guides/kubernetes/from-spire.md"
+    page = "guides/migration.md#from-spires-helm-charts"
     servers.add_backup_secret()
     (DIR / "values.yaml").write_text(examples(page, "yaml")[0].replace("registry.example.org", "localhost") + f"csiDriver: {json.dumps(CSI_DRIVER)}\n")
     for script in examples(page, "sh"):

@@ -8,7 +8,18 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster import CHART, DIR, Json, add_volumes, apply, get, kubectl, run, until
+from cluster import (
+    CHART,
+    DIR,
+    Json,
+    add_volumes,
+    apply,
+    get,
+    kubectl,
+    read_page,
+    run,
+    until,
+)
 
 CHART_FILE = "chancery-chart-VERSION.tgz"
 
@@ -66,5 +77,5 @@ def release(namespace: str) -> Iterator[Release]:
 
 def examples(page: str, language: str, heading: str = "") -> list[str]:
     """The code blocks of a page of the docs, from a heading on."""
-    text = Path("docs", page).read_text()
+    text = read_page(page)
     return re.findall(rf"^```{language}\n(.*?)^```", text[text.index(heading) :], re.DOTALL | re.MULTILINE)

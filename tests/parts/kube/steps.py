@@ -268,7 +268,7 @@ def hsm() -> None:
     with process(folder / "log", "p11-kit", "server", "--foreground", "--name", socket, "--provider", module, "pkcs11:token=chancery"):
         until("socket", socket.exists)
         os.chown(socket, 65532, 65532)
-        values = documented("guides/kubernetes/production.md").replace("path: /run/p11-kit", f"path: {socket.parent}")
+        values = documented("guides/kubernetes.md#hsm").replace("path: /run/p11-kit", f"path: {socket.parent}")
         flags = "trustDomain=hsm.test,dev=true,agent.enabled=false,registrar.enabled=false"
         run("helm", "install", "hsm", CHART, "-n", "hsm", "--wait", "--set", flags, "-f", "-", stdin=values)
         assert chancery("bundle show", "hsm").count("BEGIN CERTIFICATE") == 1

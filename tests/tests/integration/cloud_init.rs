@@ -1,4 +1,4 @@
-//! The user data of `docs/guides/many-hosts.md`. The steps are in `cloud_init.sh`.
+//! The user data of `docs/guides/hosts.md#cloud-init`. The steps are in `cloud_init.sh`.
 
 #[test]
 fn user_data_with_a_reboot_before_its_commands_joins() -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! The agent with real programs, by the blocks of the pages in `docs/guides/agent/`.
+//! The agent with real programs, by the code blocks of the manual.
 
 mod containers;
 mod delegation;

@@ -1,5 +1,5 @@
 //! Programs that do not know SPIFFE accept its identities: OpenBao, by each block of
-//! `docs/guides/oidc/vault.md`, and a Python program with an OIDC library.
+//! `docs/guides/relying-parties.md#vault-and-openbao`, and a Python program with an OIDC library.
 
 mod upstream;
 
@@ -14,7 +14,7 @@ use chancery_tests::host::Host;
 use chancery_tests::library;
 use chancery_tests::pages::Pages;
 
-const PAGE: &str = "docs/guides/oidc/vault.md";
+const PAGE: &str = "docs/guides/relying-parties.md#vault-and-openbao";
 const WEB: &str = "spiffe://example.org/web";
 const OTHER: &str = "spiffe://example.org/other";
 
@@ -184,6 +184,9 @@ async fn openbao_and_oidc_library_accept_svids_across_a_rotation() -> anyhow::Re
     let entries = entries.map(|(path, name)| {
         let mut entry = host.entry(&cluster, path, uid);
         entry.dns_names = vec![name.to_owned()];
+        let group = if path == "/web" { "payments" } else { "shop" };
+        entry.svid_values.get_or_insert_default().claims =
+            vec![format!(r#"groups=["staff","{group}"]"#)];
         entry
     });
     let made = cluster.create(node, entries.to_vec()).await?;
@@ -229,6 +232,13 @@ async fn openbao_and_oidc_library_accept_svids_across_a_rotation() -> anyhow::Re
     let by_many = by_jwt.replace("role=web", "role=shop");
     bao.accepts(&host, &by_many.replace(WEB, OTHER), "shop")?;
     bao.refuses(&host, &by_many, "does not match any associated bound claim")?;
+
+    let for_claim = pages.block(PAGE, "# As an administrator of Vault: a role for a claim")?;
+    bao.administrator(&for_claim)?;
+    let by_claim = by_jwt.replace("role=web", "role=payments");
+    bao.accepts(&host, &by_claim, "payments")?;
+    let unbound = r#"claim "groups" does not match"#;
+    bao.refuses(&host, &by_claim.replace(WEB, OTHER), unbound)?;
 
     let cert = pages.block(PAGE, "# As an administrator of Vault, with access")?;
     let socket = node.admin_socket.display();

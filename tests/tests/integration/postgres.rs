@@ -1,4 +1,4 @@
-//! Runs each block of `docs/guides/agent/postgresql.md`: a real PostgreSQL server and its clients, all with
+//! Runs each block of `docs/guides/agent/services.md#postgresql`: a real PostgreSQL server and its clients, all with
 //! SVIDs in files that `exec` keeps current.
 
 use std::io::{BufRead as _, BufReader, Lines, Write as _};
@@ -15,7 +15,7 @@ use chancery_tests::notify::Manager;
 use chancery_tests::pages::Pages;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-const PAGE: &str = "docs/guides/agent/postgresql.md";
+const PAGE: &str = "docs/guides/agent/services.md#postgresql";
 const SERIAL: &str =
     "SELECT current_user, client_dn, client_serial FROM pg_stat_ssl WHERE pid = pg_backend_pid();";
 

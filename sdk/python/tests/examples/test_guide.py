@@ -13,7 +13,7 @@ from harness import ROOT, blocks, free_port, shows, started
 
 def test_guide_commands_print_what_the_page_shows(cluster, monkeypatch):
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")
-    page = (ROOT / "docs/guides/swarms.md").read_text()
+    page = (ROOT / "docs/guides/swarms.md").read_text().split("\n## Try it\n")[1].split("\n## ")[0]
     ports = {port: str(free_port()) for port in ("8000", "8443")}
     page = re.sub(rf"\b({'|'.join(ports)})\b", lambda match: ports[match[1]], page)
     script = "".join(blocks(page, "sh"))

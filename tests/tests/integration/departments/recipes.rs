@@ -1,4 +1,4 @@
-//! Follows each recipe of `docs/guides/sign-in-providers.md` at a mock of its provider.
+//! Follows each recipe of `docs/guides/sign-in.md#identity-providers` at a mock of its provider.
 
 mod mock;
 
@@ -14,7 +14,7 @@ use serde_json::json;
 use self::mock::{Mock, POD_TOKEN, browse};
 use super::{Laptop, Terminal as _};
 
-const PAGE: &str = "docs/guides/sign-in-providers.md";
+const PAGE: &str = "docs/guides/sign-in.md#identity-providers";
 const PEOPLE: &str = "[[sign_in.people]]\nname = \"corp\"\nissuer = \"https://";
 const JOBS: &str = "[[sign_in.jobs]]\nname = \"deploy\"";
 const POD_FOLDER: &str = "/var/run/secrets";

@@ -3,6 +3,8 @@
 use anyhow::ensure;
 use chancery_tests::example::Example;
 
+const SECTION: &str = "guides/register-a-workload.md#containers";
+
 /// Scripts that start the engine and that replace its command line. The image is almost empty:
 /// containers use the host's `/usr`.
 const PODMAN: [&str; 2] = [
@@ -25,7 +27,7 @@ async fn docker_attestor_identifies_containers_by_label_environment_and_image() 
     let is_docker = std::env::var_os("CHANCERY_TEST_DOCKER").is_some();
     let [start, command] = if is_docker { DOCKER } else { PODMAN };
     let admin = "admin_socket_path = '/run/admin/api.sock'\n";
-    let mut example = Example::start("containers", "").await?;
+    let mut example = Example::start(SECTION, "").await?;
     let configuration = std::fs::read_to_string(example.host.config())?;
     let admin = admin.replace("/run", &example.path("run").display().to_string());
     std::fs::write(example.host.config(), admin + &configuration)?;

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
+const SECTION: &str = "guides/agent/envoy.md#delegates-and-brokers";
 const PID: &str = "type.googleapis.com/spiffe.broker.WorkloadPIDReference";
 const OBJECT: &str = "type.googleapis.com/spiffe.broker.KubernetesObjectReference";
 
@@ -73,7 +74,7 @@ fn refused<T>(result: Result<T, Status>, code: Code, message: &str) -> anyhow::R
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn delegated_identity_serves_only_an_authorized_delegate() -> anyhow::Result<()> {
-    let mut example = Example::start("delegation", "").await?;
+    let mut example = Example::start(SECTION, "").await?;
     let process = workload(&example).await?;
     let pid = i32::try_from(process.id())?;
     let channel = connect_admin(&example.path("run/chancery-agent/admin/api.sock")).await?;
@@ -265,7 +266,7 @@ fn with_header<T>(message: T) -> Request<T> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_api_serves_listed_brokers_and_allowed_references() -> anyhow::Result<()> {
-    let mut example = Example::start("delegation", "").await?;
+    let mut example = Example::start(SECTION, "").await?;
     let process = workload(&example).await?;
     example.run_block("# On a node")?;
     create(&example, "other", "-selector unix:uid:$(id -u)")?;
@@ -377,7 +378,7 @@ async fn broker_api_serves_listed_brokers_and_allowed_references() -> anyhow::Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_connection_ends_when_its_svid_expires() -> anyhow::Result<()> {
-    let example = Example::start("delegation", "").await?;
+    let example = Example::start(SECTION, "").await?;
     create(
         &example,
         "proxy",
@@ -390,7 +391,7 @@ async fn broker_connection_ends_when_its_svid_expires() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_connection_ends_when_its_id_is_rekeyed() -> anyhow::Result<()> {
-    let example = Example::start("delegation", "").await?;
+    let example = Example::start(SECTION, "").await?;
     create(&example, "proxy", "-selector unix:uid:$(id -u)")?;
     let mut stream = open_stream(&example).await?;
     example.run("chancery rekey -spiffeID spiffe://example.org/proxy")?;
@@ -420,7 +421,7 @@ async fn open_stream(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_api_passes_other_references_to_plugins() -> anyhow::Result<()> {
-    let mut example = Example::start("delegation", "").await?;
+    let mut example = Example::start(SECTION, "").await?;
     example.run_block("# On a node")?;
     create(&example, "named", "-selector things:name:printer")?;
     let plugin = TestPlugin::new("agent/WorkloadAttestor", "things")?;
@@ -448,7 +449,7 @@ async fn broker_api_passes_other_references_to_plugins() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_stream_ends_when_its_pod_is_deleted_or_replaced() -> anyhow::Result<()> {
-    let mut example = Example::start("delegation", "").await?;
+    let mut example = Example::start(SECTION, "").await?;
     example.run_block("# On a node")?;
     create(&example, "shop", "-selector k8s:ns:shop")?;
     let pods = watch::Sender::new(vec![("kept", "1"), ("deleted", "2"), ("replaced", "3")]);

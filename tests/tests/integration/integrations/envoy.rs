@@ -10,6 +10,8 @@ use anyhow::{Context as _, ensure};
 use chancery_tests::cluster::{LIMIT, eventually, metric};
 use chancery_tests::example::{Example, wheel_program};
 
+const SECTION: &str = "guides/agent/envoy.md#envoy";
+
 /// What the requests so far have shown.
 #[derive(Default)]
 struct Traffic {
@@ -38,7 +40,7 @@ fn request(address: &str) -> anyhow::Result<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn envoy_during_two_rotations_and_an_agent_restart_fails_no_request() -> anyhow::Result<()> {
-    let mut example = Example::start("envoy", "[metrics]\naddress = '127.0.0.1:8200'\n").await?;
+    let mut example = Example::start(SECTION, "[metrics]\naddress = '127.0.0.1:8200'\n").await?;
     example.add_program(&wheel_program("envoy")?)?;
     example.run_block("# On a node")?;
     let mut proxies = Vec::new();
@@ -176,7 +178,7 @@ async fn envoy_during_two_rotations_and_an_agent_restart_fails_no_request() -> a
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn envoy_without_the_spiffe_validator_uses_the_plain_context() -> anyhow::Result<()> {
     let mut example =
-        Example::start("envoy", "[sds]\ndisable_spiffe_cert_validation = true\n").await?;
+        Example::start(SECTION, "[sds]\ndisable_spiffe_cert_validation = true\n").await?;
     example.add_program(&wheel_program("envoy")?)?;
     example.run_block("# On a node")?;
     example.write("/etc/envoy/web.yaml")?;

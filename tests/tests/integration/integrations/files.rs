@@ -7,6 +7,8 @@ use chancery_tests::example::Example;
 use chancery_tests::notify::Manager;
 use serde_json::Value;
 
+const SECTION: &str = "guides/agent/files.md#run-exec";
+
 fn entry(example: &Example, verb: &str, flags: &str) -> anyhow::Result<String> {
     example.run(&format!(
         "chancery entry {verb} -entryID web -parentID spiffe://example.org{} -spiffeID spiffe://example.org/web \
@@ -17,7 +19,7 @@ fn entry(example: &Example, verb: &str, flags: &str) -> anyhow::Result<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exec_with_the_examples_of_its_page_writes_and_renews_every_format() -> anyhow::Result<()> {
-    let mut example = Example::start("files", "").await?;
+    let mut example = Example::start(SECTION, "").await?;
     example.write("/etc/spiffe-helper/helper.conf")?;
     let helper = example.block("chancery-agent migrate helper")?;
     let helper = example.spawn(&helper.replace(
@@ -68,7 +70,7 @@ async fn exec_with_the_examples_of_its_page_writes_and_renews_every_format() -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exec_with_a_pid_file_signals_that_process_after_each_renewal() -> anyhow::Result<()> {
-    let example = Example::start("files", "").await?;
+    let example = Example::start(SECTION, "").await?;
     entry(&example, "create", "")?;
     let _exec = example.spawn("exec chancery-agent exec -write svid -pidFile pid -signal USR1")?;
     // It starts after `exec`, which tries again.
@@ -88,7 +90,7 @@ async fn exec_with_a_pid_file_signals_that_process_after_each_renewal() -> anyho
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exec_renewal_ends_no_runtime_by_default_and_signals_on_request() -> anyhow::Result<()> {
-    let example = Example::start("files", "").await?;
+    let example = Example::start(SECTION, "").await?;
     entry(&example, "create", "")?;
     chancery_tests::go::build("tests/interop/hangup", &example.path("program"))?;
     let script = chancery_tests::cluster::root().join("tests/interop/hangup/check.sh");
@@ -103,7 +105,7 @@ async fn exec_renewal_ends_no_runtime_by_default_and_signals_on_request() -> any
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exec_under_systemd_is_ready_after_the_files_unless_the_command_reports()
 -> anyhow::Result<()> {
-    let example = Example::start("files", "").await?;
+    let example = Example::start(SECTION, "").await?;
     let manager = Manager::listen()?;
     let exec = format!(
         "NOTIFY_SOCKET={} exec chancery-agent exec",

@@ -3,13 +3,14 @@
 use anyhow::ensure;
 use chancery_tests::example::Example;
 
-/// Runs a page's server and client, replaces the authority, and runs the client again. That works
+/// Runs a section's server and client, replaces the authority, and runs the client again. That works
 /// only if the server has read its new SVID and the new bundle.
-async fn serves_after_a_rotation(page: &str, configuration: &str) -> anyhow::Result<()> {
-    let mut example = Example::start(page, "").await?;
+async fn serves_after_a_rotation(program: &str, configuration: &str) -> anyhow::Result<()> {
+    let section = format!("guides/agent/services.md#{program}");
+    let mut example = Example::start(&section, "").await?;
     example.run_block("# On a node")?;
     example.write(configuration)?;
-    if page == "nginx" {
+    if program == "nginx" {
         // `tests/parts/services` runs these blocks, with Debian's nginx.conf.
         example.block("# /etc/systemd")?;
         example.block("systemctl")?;
@@ -23,7 +24,7 @@ async fn serves_after_a_rotation(page: &str, configuration: &str) -> anyhow::Res
     let (server, client) = (example.block("# The server")?, example.block("# A client")?);
     let server = example.spawn(&server.replace("\nchancery-agent", "\nexec chancery-agent"))?;
     ensure!(example.until(&client).await?.starts_with("hello"));
-    if page != "redis" {
+    if program != "redis" {
         let other = client.replace("org/shop", "org/web");
         let refused = example.run(&other).err().map(|error| error.to_string());
         ensure!(

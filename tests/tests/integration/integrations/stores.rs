@@ -3,9 +3,11 @@
 use anyhow::ensure;
 use chancery_tests::example::{Example, wheel_program};
 
+const SECTION: &str = "guides/agent/files.md#svid-stores";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn svid_stores_write_renew_and_delete_with_the_entry() -> anyhow::Result<()> {
-    let mut example = Example::start("svid-stores", "").await?;
+    let mut example = Example::start(SECTION, "").await?;
     example.add_program(&wheel_program("bao")?)?;
     let address = example.address(8200);
     let bao = format!("export HOME=$PWD BAO_ADDR=http://{address} BAO_TOKEN=root\n");

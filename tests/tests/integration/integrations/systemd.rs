@@ -8,6 +8,7 @@ use serde_json::Value;
 use zbus::connection::Builder;
 use zbus::{MessageStream, ObjectPath, Variant};
 
+const SECTION: &str = "guides/register-a-workload.md#systemd-services";
 const RECORDED: &str = include_str!("../../../vectors/systemd.json");
 
 /// Answers as systemd did for the recorded service, whichever process the caller names.
@@ -44,7 +45,7 @@ async fn replay(address: String) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn systemd_attestor_returns_the_unit_also_after_the_bus_restarts() -> anyhow::Result<()> {
     let section = "[workload_attestor.systemd]\nbus_address = 'unix:path=/run/bus'\n";
-    let mut example = Example::start("systemd-services", section).await?;
+    let mut example = Example::start(SECTION, section).await?;
     let entry = example
         .block("# On a node")?
         .replace("-1 -spiffeID", " -spiffeID");
