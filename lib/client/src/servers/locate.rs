@@ -25,7 +25,7 @@ use super::{Address, Shared, lock};
 use crate::wire;
 
 /// Most calls of one measurement. The quickest counts; the first may include the handshakes.
-const SAMPLES_MAX: usize = 5;
+const SAMPLES_MAX: usize = 3;
 /// Time limit of one call.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest response.
@@ -70,9 +70,12 @@ pub(super) async fn all_nodes(shared: Arc<Shared>, connections: Arc<Mutex<Connec
 async fn one_node(shared: Arc<Shared>, connections: Arc<Mutex<Connections>>, address: Address) {
     let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
     let mut previous: Option<Duration> = None;
+    // After a mass restart every server seems far. A second handshake would add to that load.
+    let mut to_confirm: Option<Channel> = None;
     loop {
-        let channel = lock(&connections).open_or_temporary(&address);
-        let pause = match measure(channel).await {
+        let channel = to_confirm.take();
+        let channel = channel.unwrap_or_else(|| lock(&connections).open_or_temporary(&address));
+        let pause = match measure(channel.clone()).await {
             Ok(mut location) => {
                 let is_doubtful = previous.is_none() && location.distance > NEAR;
                 // Load makes a round trip longer, never shorter.
@@ -85,6 +88,7 @@ async fn one_node(shared: Arc<Shared>, connections: Arc<Mutex<Connections>>, add
                 shared.located(&address, Some(location));
                 backoff.reset();
                 let interval = if is_doubtful {
+                    to_confirm = Some(channel.clone());
                     INTERVAL_TO_CONFIRM
                 } else if is_settled {
                     INTERVAL_IF_NEAR
@@ -99,6 +103,7 @@ async fn one_node(shared: Arc<Shared>, connections: Arc<Mutex<Connections>>, add
                 backoff.next(environment::fraction())
             }
         };
+        drop(channel);
         tokio::time::sleep(pause).await;
     }
 }
