@@ -33,6 +33,8 @@ use crate::target::Target;
 
 /// Time limit for the first SVIDs.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// An agent measures the distances of near servers this often.
+const LOCATE_PERIOD: Duration = Duration::from_hours(6);
 /// Most SVIDs that an agent renews in one call.
 const BATCH_MAX: usize = 100;
 /// Range of the pause after a failed renewal.
@@ -107,7 +109,6 @@ impl Host {
             servers = servers.with_source(source);
         }
         identity.introduce(&servers)?;
-        servers.prefer_near(None);
         let silent = Status::deadline_exceeded("a host did not receive its SVIDs in time");
         let (start, mut started) = watch::channel(Err(silent));
         let host = Self {
@@ -122,7 +123,8 @@ impl Host {
             start,
         };
         let task = AbortOnDropHandle::new(tokio::spawn(async move {
-            tokio::join!(host.follow(), host.renew_workloads(), host.renew_agent());
+            let (workloads, agent) = (host.renew_workloads(), host.renew_agent());
+            tokio::join!(host.follow(), workloads, agent, host.locate_servers());
         }));
         // A full server is temporary too: hosts that have just started close their spare connections.
         let is_decided = |start: &Result<(), Status>| !start.as_ref().is_err_and(is_temporary);
@@ -145,6 +147,12 @@ impl Host {
             due = Instant::now() + reconnection.pause(due.elapsed(), ended.is_err());
             sleep_until(due).await;
         }
+    }
+
+    /// Begins to measure the distances of the servers, at a random point of that period.
+    async fn locate_servers(&self) {
+        sleep(LOCATE_PERIOD.mul_f64(environment::fraction())).await;
+        self.servers.prefer_near(None);
     }
 
     async fn post_status(&self) -> Result<(), Status> {
@@ -292,6 +300,8 @@ impl Host {
 
     /// Never returns.
     async fn renew_agent(&self) {
+        // The host owns the sender.
+        let _ = self.start.subscribe().wait_for(Result::is_ok).await;
         let spread = environment::fraction();
         let mut phase = environment::fraction();
         loop {
@@ -302,7 +312,10 @@ impl Host {
             };
             // The host never returns after an expiry, so it needs no answer.
             let _ = Box::pin(read_window(&self.servers, None, &id)).await;
-            let mut due = sleep_until_due(aged(term, std::mem::take(&mut phase))).await;
+            // A large fleet attests minutes before it starts. Those renewals must not come in a burst.
+            let early = Some(aged(term, std::mem::take(&mut phase)));
+            let early = early.filter(|early| !early.is_due(environment::now()));
+            let mut due = sleep_until_due(early.unwrap_or(term)).await;
             let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
             while self
                 .perform(Operation::Renew, due, Box::pin(self.renew()))

@@ -1,7 +1,8 @@
 //! Hosts that behave like `chancery-agent`, with its client and its schedule.
 //!
 //! Promises: a host works from its start until it is dropped, whether or not a measurement runs. Its
-//! first renewals are at random points of their periods, as in a fleet that has run for days.
+//! first renewals, and its first measurement of the servers' distances, are at random points of their
+//! periods, as in a fleet that has run for days.
 
 mod host;
 mod records;
@@ -18,8 +19,8 @@ use crate::scenario::Scenario;
 use host::{Host, Shared};
 pub use records::Measurement;
 
-/// Hosts that start at the same time.
-const STARTS_MAX: usize = 64;
+/// Hosts that start at the same time. More would wait so long that they call a second server.
+const STARTS_MAX: usize = 16;
 
 /// The running hosts of one cluster.
 pub struct Hosts {
