@@ -283,6 +283,8 @@ pub struct Options<'a> {
     pub trust_domain: &'a str,
     /// PKCS#11 module to load instead of SoftHSM's.
     pub module: Option<&'a Path>,
+    /// Sets no `defaults`, so that the program chooses.
+    pub has_own_defaults: bool,
 }
 
 impl Default for Options<'_> {
@@ -295,6 +297,7 @@ impl Default for Options<'_> {
             extra: "",
             trust_domain: "example.org",
             module: None,
+            has_own_defaults: false,
         }
     }
 }
@@ -323,7 +326,7 @@ impl Cluster {
         let extra = extra.display().to_string();
         let head = dir.path().join("head.toml");
         // Most tests need agents that cannot return, or authorities of a day. Those of `init` cover the safe set.
-        let defaults = match options.head.contains("defaults =") {
+        let defaults = match options.has_own_defaults || options.head.contains("defaults =") {
             true => "",
             false => "defaults = \"spire\"\n",
         };

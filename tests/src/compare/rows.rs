@@ -187,6 +187,7 @@ impl<'a> Bench<'a> {
             keys,
             extra: &extra,
             env: &[("CHANCERY_BIN_DIR", &programs.to_string_lossy())],
+            has_own_defaults: true,
             ..Options::default()
         })
     }
