@@ -87,10 +87,11 @@ dist: setup-release ## the programs of `make install` and `make deb`; prints the
 bin-dir: ## the folder of `make build`
 	@scripts/bin-dir
 
-docs: ## the manual as a site with search, into dist/site
+# The programs print the references.
+docs: $(if $(CHANCERY_BIN_DIR),,test-programs) ## the manual as a site with search, into dist/site (CHANCERY_BIN_DIR: programs that are built already)
 	@scripts/packages python3:python3
-	@python3 -B scripts/manual/check.py
-	@mdbook=$$(command -v mdbook || scripts/cargo-tool mdbook) && python3 -B scripts/manual/build.py "$$mdbook" dist/site
+	@bin="$${CHANCERY_BIN_DIR:-$$(scripts/bin-dir debug)}" && mdbook=$$(command -v mdbook || scripts/cargo-tool mdbook) && \
+		python3 -B scripts/manual/check.py "$$bin" && python3 -B scripts/manual/build.py "$$mdbook" "$$bin" dist/site
 
 clean: ## remove build output, not the RocksDB archive
 	@$(CARGO) clean

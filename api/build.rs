@@ -36,7 +36,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         out_dir.join("descriptors.bin"),
         without_comments(descriptors.clone()).encode_to_vec(),
     )?;
-    // For the test that generates the gRPC reference.
+    // For the gRPC reference.
     fs::write(out_dir.join("commented.bin"), descriptors.encode_to_vec())?;
     fs::write(out_dir.join("methods.rs"), method_list(&descriptors)?)?;
 

@@ -21,7 +21,7 @@ mod details;
 mod packages;
 mod sync;
 
-pub use packages::{chancery, envoy, google, grpc, spiffe, spire, workload};
+pub use packages::{chancery, envoy, google, grpc, istio, spiffe, spire, workload};
 
 include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
@@ -55,8 +55,13 @@ pub const AGENT_ENTRY_MASK: spire::api::types::EntryMask = spire::api::types::En
     hint: true,
     created_at: true,
     additional_attributes: true,
+    svid_values: false,
 };
 
 /// All files in `proto/` and the well-known ones that they import: an encoded
 /// `google.protobuf.FileDescriptorSet` in dependency order, without comments.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// [`FILE_DESCRIPTOR_SET`] with the comments, for the reference in the manual.
+pub const COMMENTED_FILE_DESCRIPTOR_SET: &[u8] =
+    include_bytes!(concat!(env!("OUT_DIR"), "/commented.bin"));

@@ -1,6 +1,7 @@
-"""Builds the manual as a site: build.py MDBOOK OUT.
+"""Builds the manual as a site: build.py MDBOOK PROGRAMS OUT.
 
-mdBook reads a copy of the pages. The copy also has the files outside `docs` that they link to, so the site needs no repository.
+mdBook reads a copy of the pages, with the references that the programs in the folder PROGRAMS print. The copy also has the other files that the pages
+link to, so the site needs no repository.
 """
 
 import html
@@ -12,7 +13,16 @@ import sys
 import tempfile
 from pathlib import Path
 
-from pages import DOCS, RELEASED, SUMMARY, links, read, redirects
+from pages import (
+    CONTRIBUTING,
+    DOCS,
+    RELEASED,
+    SUMMARY,
+    links,
+    read,
+    redirects,
+    with_references,
+)
 
 REDIRECT = """<!DOCTYPE html>
 <html lang="en">
@@ -27,19 +37,20 @@ location.replace(targets[location.hash] || targets[""].split("#")[0] + location.
 """
 
 
-def main(mdbook: str, out: Path) -> None:
+def main(mdbook: str, programs: Path, out: Path) -> None:
     with tempfile.TemporaryDirectory() as book:
         shutil.copy(Path(__file__).with_name("book.toml"), book)
-        copy_pages(Path(book, "src"))
+        copy_pages(Path(book, "src"), programs)
         subprocess.run([mdbook, "build", book, "--dest-dir", out.resolve()], check=True)
     write_redirects(out)
     print(out / "index.html")
 
 
-def copy_pages(source: Path) -> None:
+def copy_pages(source: Path, programs: Path) -> None:
     """Copies the table of contents, and everything that its links lead to."""
     queue = [SUMMARY]
-    more_chapters = "\n# Repository\n\n"
+    # mdBook renders only chapters, so the pages that are not for users go below one folded entry.
+    more_chapters = "\n---\n\n- [For contributors]()\n"
     for path in queue:
         copy = source / place(path)
         copy.parent.mkdir(parents=True, exist_ok=True)
@@ -48,7 +59,7 @@ def copy_pages(source: Path) -> None:
         elif path.suffix != ".md":
             shutil.copyfile(path, copy)
         else:
-            text = read(path)
+            text = with_references(read(path), programs)
             for link in reversed(list(links(path, text))):
                 target = link.path / "README.md" if (link.path / "README.md").exists() else link.path
                 if target not in queue:
@@ -57,8 +68,8 @@ def copy_pages(source: Path) -> None:
                 to = place(DOCS / "README.md" if target == SUMMARY else target)
                 text = text[: link.start] + address(place(path).parent, to, link.anchor) + text[link.end :]
             copy.write_text(text, encoding="utf-8")
-            if not path.is_relative_to(DOCS):
-                more_chapters += f"- [{path}]({place(path)})\n"
+            if path.is_relative_to(CONTRIBUTING) or not path.is_relative_to(DOCS):
+                more_chapters += f"  - [{path}]({place(path)})\n"
     with (source / place(SUMMARY)).open("a", encoding="utf-8") as summary:
         summary.write(more_chapters)
 
@@ -96,4 +107,4 @@ def address(folder: Path, target: Path, anchor: str) -> str:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], Path(sys.argv[2]))
+    main(sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3]))

@@ -1,4 +1,7 @@
-"""Checks the links, the table of contents and the runbooks of the manual, as docs/contributing/manual.md describes."""
+"""Checks the links, the tables of contents and the runbooks of the manual: check.py [PROGRAMS].
+
+With the folder of the programs, it also checks the links from and to the generated references. See docs/contributing/manual.md.
+"""
 
 import re
 import subprocess
@@ -7,15 +10,18 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from pages import (
+    CONTRIBUTING,
     DOCS,
     RELEASED,
     SUMMARY,
     Link,
+    has_placeholder,
     headings,
     links,
     read,
     redirects,
     resolve,
+    with_references,
 )
 
 # Stored data, other projects' text, and the broken links that test this program.
@@ -24,13 +30,15 @@ UNCHECKED = ("tests/fuzz/corpus/", "tests/samples/", "raft-store/tests/samples/"
 PAGE = r"([\w/.-]+\.(?:md|json)\b(?:#[\w-]+)?)"
 # A path below `docs`: written out, in a condition, or in the chart. Addresses of other sites match too, without the group.
 NAMED = re.compile(rf"https?://\S+|(?:\bdocs/|runbook: \"(?!docs/)|docsUrl }}}}/){PAGE}")
-RUNBOOK = re.compile(r"when-to-use-it what-you-need .+ check-that-it-worked( exceptions)?")
+RUNBOOK = re.compile(r"when-to-use-it what-you-need .+ check-that-it-worked( .+)?")
 
 
-def main() -> int:
+def main(programs: Path | None) -> int:
     listed = subprocess.check_output(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"], text=True).split("\0")
     files = [Path(name) for name in listed if name.endswith(".md") or not name.startswith(UNCHECKED)]
     texts = {file: read(file) for file in files if file.is_file()}
+    if programs:
+        texts |= {file: with_references(text, programs) for file, text in texts.items() if file.parent == DOCS / "reference"}
     manual = {file: text for file, text in texts.items() if file.is_relative_to(DOCS) and file.suffix == ".md"}
     problems = [*broken_links(texts), *unlisted_pages(manual), *misshapen_runbooks(manual)]
     for problem in problems:
@@ -40,7 +48,7 @@ def main() -> int:
 
 
 def broken_links(texts: dict[Path, str]) -> Iterator[str]:
-    anchors = {file: headings(text) for file, text in texts.items() if file.suffix == ".md"}
+    anchors = {file: headings(text) for file, text in texts.items() if file.suffix == ".md" and not has_placeholder(text)}
     redirected = {old.end for old, _ in redirects(texts[RELEASED])}
     for file, text in texts.items():
         found = [*named_paths(text), *(links(file, text) if file.suffix == ".md" else [])]
@@ -62,16 +70,20 @@ def named_paths(text: str) -> Iterator[Link]:
 
 
 def unlisted_pages(manual: dict[Path, str]) -> Iterator[str]:
-    chapters = {SUMMARY, *(link.path for link in links(SUMMARY, manual[SUMMARY]))}
-    return (f"{page}: the page is missing from {SUMMARY}; add it there" for page in manual if page not in chapters)
+    of_contributors = CONTRIBUTING / "README.md"
+    listed = {index: {index, *(link.path for link in links(index, manual[index]))} for index in (SUMMARY, of_contributors)}
+    for page in manual:
+        index = of_contributors if page.is_relative_to(CONTRIBUTING) else SUMMARY
+        if page not in listed[index]:
+            yield f"{page}: the page is missing from {index}; add it there"
 
 
 def misshapen_runbooks(manual: dict[Path, str]) -> Iterator[str]:
     for page, text in manual.items():
         sections = " ".join(anchor for anchor, offset in headings(text).items() if text.startswith("## ", offset))
         if page.parent == DOCS / "runbooks" and not RUNBOOK.fullmatch(sections):
-            yield f"{page}: the sections must be When to use it, What you need, the steps, Check that it worked, and then any Exceptions"
+            yield f"{page}: the sections must be When to use it, What you need, the steps, and Check that it worked; rules and exceptions may follow"
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(Path(sys.argv[1]) if sys.argv[1:] else None))

@@ -2,6 +2,7 @@
 
 import os
 import re
+import subprocess
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -10,12 +11,14 @@ from urllib.parse import unquote
 
 DOCS = Path("docs")
 SUMMARY = DOCS / "SUMMARY.md"
+CONTRIBUTING = DOCS / "contributing"
 RELEASED = Path(".config/released-doc-paths.txt")
 
 _FENCE = re.compile(r"^ *(`{3,}|~{3,}).*?^ *\1 *$", re.MULTILINE | re.DOTALL)
 _CODE = re.compile(r"(`+)(?:.|\n(?!\n))+?\1")
 _LINK = re.compile(r"\]\(([^)\s]+)(?: +\"[^\"]*\")?\)|^\[[^]^]+\]: +(\S+)", re.MULTILINE)
 _REDIRECT = re.compile(r"^(\S+) -> (\S+)$", re.MULTILINE)
+_PLACEHOLDER = re.compile(r"^> `(chancery[\w-]* reference[\w ]*)` prints .*$", re.MULTILINE)
 _HEADING = re.compile(r"^#{1,6} +(.*)", re.MULTILINE)
 
 
@@ -31,6 +34,21 @@ class Link:
 
 def read(path: Path) -> str:
     return path.read_text(encoding="utf-8", errors="replace")
+
+
+def has_placeholder(text: str) -> bool:
+    """Whether a program prints a part of this page."""
+    return _PLACEHOLDER.search(text) is not None
+
+
+def with_references(text: str, programs: Path) -> str:
+    """Replaces each placeholder by the output of the command that it names. `programs` is the folder of the programs."""
+
+    def output(placeholder: re.Match[str]) -> str:
+        program, *arguments = placeholder[1].split()
+        return subprocess.check_output([programs / program, *arguments], encoding="utf-8").rstrip()
+
+    return _PLACEHOLDER.sub(output, text)
 
 
 def resolve(folder: Path, address: str, span: tuple[int, int]) -> Link:

@@ -7,14 +7,14 @@ mod debug_bundle;
 mod exec;
 mod explain;
 mod healthcheck;
+mod identities;
 mod join;
 pub(crate) mod migrate;
+mod reference;
 mod run;
 mod service;
 mod socket;
 mod socket_dir;
-#[cfg(test)]
-mod tests;
 mod validate;
 
 use std::ffi::OsString;
@@ -90,6 +90,13 @@ enum Command {
         #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
         dir: PathBuf,
     },
+    /// Prints a reference of the manual, in Markdown
+    #[command(hide = true, after_help = "Example:\n  chancery-agent reference keys")]
+    Reference {
+        /// The list
+        #[arg(value_enum)]
+        list: reference::List,
+    },
 }
 
 /// Commands that use a running agent.
@@ -153,7 +160,9 @@ pub fn main(line: Vec<OsString>, commit: Option<&str>) -> ExitCode {
                 Some(error) => error.to_string(),
                 None => printable(&chancery_base::errors::chain(&*error)).into_owned(),
             };
-            let _ = writeln!(std::io::stderr(), "Error: {text}");
+            let text = format!("Error: {text}");
+            let text = chancery_base::journal::last_error(&text);
+            let _ = writeln!(std::io::stderr(), "{text}");
             ExitCode::FAILURE
         }
     }
@@ -230,6 +239,7 @@ impl Command {
                 shell,
                 Flags::OneDash,
             )),
+            Self::Reference { list } => print(&list.markdown()),
             Self::Man { dir } => {
                 chancery_cli::write_man_pages(CommandLine::command(), &dir, Flags::OneDash)
                     .with_context(|| format!("cannot write {}", dir.display()))

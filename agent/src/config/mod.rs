@@ -1,8 +1,7 @@
 //! The configuration file: TOML. Unknown keys are errors, and every value is checked before
 //! anything starts.
 //!
-//! `read` and the modules beside it declare the keys. A test compares them with the list in
-//! `docs/reference/agent-configuration.md`.
+//! `read` and the modules beside it declare the keys. `reference` lists them for the manual.
 //!
 //! `spire` converts SPIRE's `agent.conf` to such a file.
 //!
@@ -14,6 +13,7 @@ mod endpoints;
 mod kubernetes;
 mod node_attestors;
 mod read;
+pub(crate) mod reference;
 mod services;
 pub(crate) mod spire;
 mod stores;
@@ -221,7 +221,7 @@ impl Config {
         let of_server = ["api", "cluster", "issuance", "peer"];
         if !table.contains_key("servers") && of_server.iter().any(|key| table.contains_key(*key)) {
             return Err(unreadable(
-                "is the configuration of a server, not of an agent; use it with `chancery run -config FILE`",
+                "is the configuration of a server, not of an agent; use it with `chancery server run -config FILE`",
             ));
         }
         for (key, value) in &overrides.keys {

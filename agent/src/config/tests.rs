@@ -1,3 +1,4 @@
+use super::reference::whole_sample;
 use super::*;
 
 const GOOD: &str = "trust_domain = 'example.org'\nservers = ['127.0.0.1:8081']\n\
@@ -31,7 +32,7 @@ fn parse_with_the_file_of_another_program_names_that_program() {
     for (text, expected) in [
         ("agent { a = 1 }", "`chancery-agent migrate config"),
         ("server { a = 1 }", "`chancery migrate config"),
-        ("trust_domain = 'a'\n[cluster]\n", "`chancery run"),
+        ("trust_domain = 'a'\n[cluster]\n", "`chancery server run"),
     ] {
         let error = problems(text);
         assert!(error.contains(expected) && !error.contains('\n'), "{error}");
@@ -41,11 +42,11 @@ fn parse_with_the_file_of_another_program_names_that_program() {
 #[test]
 fn parse_with_problems_shows_a_line_for_each_and_escapes_names() {
     let text = format!(
-        "{GOOD}\"a\\nb\" = 1\n[metrics]\naddress = '0.0.0.0:9'\n[health]\naddress = '127.0.0.1:9'\n"
+        "{GOOD}\"a\\nb\" = 1\n[metrics]\naddress = '127.0.0.1:9'\n[health]\naddress = '0.0.0.0:9'\n"
     );
     assert_eq!(
         problems(&text),
-        "agent.toml: 2 problems\n  health.address: overlaps with metrics.address (0.0.0.0:9); use another port\n  a\\nb: unknown key"
+        "agent.toml: 2 problems\n  health.address: overlaps with metrics.address (127.0.0.1:9); use another port\n  a\\nb: unknown key"
     );
 }
 
@@ -210,16 +211,6 @@ fn parse_needs_one_bootstrap_method_and_prefers_the_command_line() {
     assert_eq!(path, Path::new("/given"));
 }
 
-/// The sample with its commented lines active.
-fn whole_sample() -> String {
-    let sample = include_str!("../../../deploy/agent.example.toml");
-    let lines = sample.lines().map(|line| {
-        let key = line.strip_prefix('#').filter(|rest| !rest.starts_with(' '));
-        format!("{}\n", key.unwrap_or(line))
-    });
-    lines.collect()
-}
-
 #[test]
 fn sample_comments_show_the_defaults() {
     let short = parse(include_str!("../../../deploy/agent.example.toml")).expect("is good");
@@ -236,14 +227,11 @@ fn sample_comments_show_the_defaults() {
 }
 
 #[test]
-fn every_key_is_in_the_sample_and_the_manual() {
+fn every_key_is_in_the_sample() {
     let sample: toml::Table = whole_sample().parse().expect("is TOML");
     let mut file = ConfigFile::new(sample.clone());
     read::config(&mut file, &Overrides::default()).expect("is good");
     assert!(file.keys().len() > 25, "{:?}", file.keys());
-    // The links in the descriptions are relative to `docs`.
-    let table = chancery_config::manual(file.keys()).replace("](", "](../");
-    chancery_base::golden::check_table("docs/reference/agent-configuration.md", &table);
     // The sample is for hosts; in Kubernetes the Helm chart writes the file.
     for path in file
         .keys()

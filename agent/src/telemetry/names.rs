@@ -1,4 +1,4 @@
-//! The agent's own metrics. A test compares them with the table in `docs/guides/agent/monitoring.md`.
+//! The agent's own metrics.
 
 /// Type of a metric.
 #[derive(Debug, Clone, Copy)]
@@ -42,22 +42,12 @@ declare! {
     PLUGIN_RESTARTS: Counter "plugin_restarts_total" "type name" "Failures after which an external plugin was restarted.";
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn declared_metrics_are_in_the_manual() {
-        let mut table =
-            "| metric | type | labels | meaning |\n| --- | --- | --- | --- |\n".to_owned();
-        for (name, kind, labels, help) in DECLARED {
-            let labels: Vec<_> = labels
-                .split_whitespace()
-                .map(|l| format!("`{l}`"))
-                .collect();
-            let (kind, labels) = (format!("{kind:?}").to_lowercase(), labels.join(", "));
-            table.push_str(&format!("| `{name}` | {kind} | {labels} | {help} |\n"));
-        }
-        chancery_base::golden::check_table("docs/guides/agent/monitoring.md", &table);
-    }
+/// The table of the manual, in Markdown.
+pub(crate) fn table() -> String {
+    let rows = DECLARED.iter().map(|(name, kind, labels, help)| {
+        let kind = format!("{kind:?}").to_lowercase();
+        let labels = Vec::from_iter(labels.split_whitespace().map(|label| format!("`{label}`")));
+        format!("| `{name}` | {kind} | {} | {help} |", labels.join(", "))
+    });
+    chancery_cli::table(&["metric", "type", "labels", "meaning"], rows)
 }

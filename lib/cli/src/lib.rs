@@ -16,7 +16,7 @@ pub use condition::condition_help;
 pub use dash::{STDOUT_IS_TERMINAL, dash_warning, is_stdout, not_stdout};
 pub use duration::{duration, seconds, seconds_or_number};
 pub use man::write_man_pages;
-pub use reference::reference;
+pub use reference::{reference, table};
 pub use version::{commit, with_commit};
 
 /// The help heading of flags that all commands that call a server share. The reference lists them

@@ -5,13 +5,12 @@ use clap::{Arg, ArgAction, Command};
 use crate::man::visible_subcommands;
 use crate::{CONNECTION_FLAGS, Flags};
 
-/// The page of `command` in `docs/reference`. `environment` has the name and the meaning of each
-/// environment variable that the program reads without a flag. Both are Markdown.
+/// The commands and flags of a program, for its page in `docs/reference`.
 ///
 /// # Panics
 /// If a command or a flag has no help text.
 #[must_use]
-pub fn reference(command: Command, flags: Flags, environment: &[(&str, &str)]) -> String {
+pub fn reference(command: Command, flags: Flags) -> String {
     let mut root = command.disable_help_subcommand(true);
     root.build();
     let name = root.get_name();
@@ -19,23 +18,9 @@ pub fn reference(command: Command, flags: Flags, environment: &[(&str, &str)]) -
         Flags::OneDash => "-",
         Flags::TwoDashes => "--",
     };
-    let mut blocks = vec![
-        format!("# `{name}`"),
-        "<!-- Generated from the program's help by a test. Run it with CHANCERY_BLESS=1 to update this page. -->"
-            .to_owned(),
-        description(&root, name),
-        format!(
-            "`{dashes}help` after any command prints its help. [Command lines](../reference/command-line.md) covers \
-             shell completion, manual pages and `{dashes}version`."
-        ),
-        index(&root),
-    ];
+    let mut blocks = vec!["## Commands".to_owned(), index(&root)];
     blocks.extend(flag_table(&root, name, dashes));
     blocks.extend(connection_section(&root, dashes));
-    blocks.push("## Environment variables".to_owned());
-    let variables = environment.iter();
-    let variables = variables.map(|(name, meaning)| format!("| {name} | {meaning} |"));
-    blocks.push(table(&["variable", "meaning"], variables));
     for (path, command) in descendants(&root, name) {
         blocks.extend(section(command, &path, dashes));
     }
@@ -246,7 +231,8 @@ fn notes_and_examples(text: &str) -> String {
     paragraphs.collect::<Vec<_>>().join("\n\n")
 }
 
-fn table(headings: &[&str], rows: impl Iterator<Item = String>) -> String {
+/// A table in Markdown. Each row is a whole line, with its bars.
+pub fn table(headings: &[&str], rows: impl Iterator<Item = String>) -> String {
     let rule = vec!["---"; headings.len()];
     let head = [headings, &rule].map(|cells| format!("| {} |", cells.join(" | ")));
     head.into_iter().chain(rows).collect::<Vec<_>>().join("\n")
@@ -289,7 +275,7 @@ mod tests {
         let entry = Command::new("entry").about("Entries").subcommand(create);
         let hidden = Command::new("man").hide(true);
         let program = Command::new("program").about("A program");
-        reference(program.subcommands([entry, hidden]), flags, &[])
+        reference(program.subcommands([entry, hidden]), flags)
     }
 
     #[test]

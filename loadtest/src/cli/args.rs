@@ -95,6 +95,9 @@ pub(super) enum Command {
         #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
         dir: PathBuf,
     },
+    /// Prints the reference of the commands, in Markdown
+    #[command(hide = true, after_help = "Example:\n  chancery-load reference")]
+    Reference,
 }
 
 /// The scenario to measure.
@@ -298,31 +301,7 @@ fn unix_second(text: &str) -> Result<i64, String> {
 
 #[cfg(test)]
 mod tests {
-    use chancery_cli::{Flags, reference};
-    use clap::CommandFactory as _;
-
     use super::*;
-
-    #[test]
-    fn command_reference_matches_help() {
-        let environment = [
-            (
-                "`NODE_1_PID`, `NODE_2_PID`, …, `LEADER_PID`, `FOLLOWER_PID`",
-                "Set for the commands of `--exec`: the process IDs of the servers on this machine, of the leader, and of \
-             the first other server, as they were before the measurement.",
-            ),
-            (
-                "`JOB_COMPLETION_INDEX`",
-                "The default of `--instance`. Kubernetes sets it in the pods of an indexed Job.",
-            ),
-            (
-                "`XDG_CONFIG_HOME`, `HOME`",
-                "Where `--context` finds the contexts of the `chancery` command line.",
-            ),
-        ];
-        let page = reference(CommandLine::command(), Flags::TwoDashes, &environment);
-        chancery_base::golden::check_file("docs/reference/chancery-load.md", &page);
-    }
 
     #[test]
     fn server_version_with_a_local_cluster_is_refused() {

@@ -157,6 +157,11 @@ async fn run(command: Command, commit: Option<&str>) -> Result<ExitCode, Failure
             print(&script)?;
             Ok(ExitCode::SUCCESS)
         }
+        Command::Reference => {
+            let commands = chancery_cli::reference(CommandLine::command(), Flags::TwoDashes);
+            print(&commands)?;
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Man { dir } => {
             chancery_cli::write_man_pages(CommandLine::command(), &dir, Flags::TwoDashes)
                 .map_err(|e| Failure::new(FAILURE, format!("{}: {e}", dir.display())))?;

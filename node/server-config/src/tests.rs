@@ -269,7 +269,7 @@ fn unlisted_node_without_token_says_how_to_join() {
     let copied = config("").unlisted().unwrap();
     for part in [
         "whose peer.advertise is d.example:1",
-        "`chancery cluster token`",
+        "`chancery invite server`",
         "cluster.join_token_file",
     ] {
         assert!(copied.contains(part), "{copied}");
@@ -525,13 +525,6 @@ fn schema_and_raw_web_have_the_same_keys() {
         known.sort_unstable();
         assert_eq!(known, schema, "[{section}] {error}");
     }
-}
-
-#[test]
-fn documentation_lists_the_keys_of_the_schema() {
-    // The links in the descriptions are relative to `docs`.
-    let table = chancery_config::manual(&KEYS).replace("](", "](../");
-    chancery_base::golden::check_table("docs/reference/configuration.md", &table);
 }
 
 #[test]

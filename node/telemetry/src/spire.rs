@@ -34,9 +34,8 @@ const FETCH: &str = "spire_server_bundle_manager_fetch_federated_bundle";
 const FETCH_TIME: &str = "spire_server_bundle_manager_fetch_federated_bundle_elapsed_time";
 const UPDATE: &str = "spire_server_bundle_manager_update_federated_bundle";
 
-/// Names, or patterns of names, for the documentation.
-#[cfg(test)]
-pub(super) const DECLARED: &[(&str, &str, &str, &str)] = &[
+/// For the manual: name or pattern of names, type, labels and meaning.
+pub const DECLARED: &[(&str, &str, &str, &str)] = &[
     (
         "spire_server_rpc_<service>_<method>",
         "counter",
@@ -318,7 +317,6 @@ pub fn fetched_bundle(trust_domain: &str, has_changed: Option<bool>, elapsed: Du
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::fmt::Write as _;
 
     use super::*;
 
@@ -392,16 +390,6 @@ mod tests {
             }
         }
         assert!(seen.len() > 4 * 60);
-    }
-
-    #[test]
-    fn documentation_lists_the_names_of_spire() {
-        let mut table =
-            String::from("| SPIRE's name | type | labels | meaning |\n| --- | --- | --- | --- |\n");
-        for (name, kind, labels, meaning) in DECLARED {
-            writeln!(table, "| `{name}` | {kind} | {labels} | {meaning} |").unwrap();
-        }
-        chancery_base::golden::check_table("docs/reference/telemetry.md", &table);
     }
 
     #[test]

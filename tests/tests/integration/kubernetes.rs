@@ -3,6 +3,7 @@
 mod api_server;
 mod departments;
 mod disruptions;
+mod istio;
 mod kubelets;
 
 use std::collections::BTreeMap;
@@ -425,8 +426,8 @@ fn chart_names_existing_metrics_runbooks_and_version() -> anyhow::Result<()> {
     let chart = |file: &str| read(&format!("deploy/helm/chancery/{file}"));
     ensure!(chart("Chart.yaml")?.contains(concat!("appVersion: ", env!("CARGO_PKG_VERSION"))));
     let alerts = chart("files/alerts.yaml")?;
-    let documented =
-        read("docs/reference/telemetry.md")? + &read("docs/guides/agent/monitoring.md")?;
+    let metrics = |program| crate::manual::reference(program, "metrics");
+    let documented = metrics("chancery")? + &metrics("chancery-agent")?;
     let queries = chart("files/dashboard.json")? + &alerts;
     for word in queries
         .split(|c: char| !c.is_ascii_lowercase() && c != '_')

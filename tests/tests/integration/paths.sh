@@ -75,7 +75,7 @@ folders() {
 
 # Checks each paragraph of standard input, together with the file `base`. `@` stands for a path: first a missing file, and then a
 # pipe without a writer, which blocks a program that opens it. Each path key in the generated reference must occur.
-opens_nothing() { # the reference, the command
+opens_nothing() { # the command
     local part path key count=0
     tee all | awk -v RS= '{ print > ("part-" NR) }'
     mkdir pipes
@@ -83,26 +83,26 @@ opens_nothing() { # the reference, the command
     for part in part-*; do
         for path in missing pipes; do
             awk -v folder="$PWD/$path" '{ gsub("@", "\"" folder "/" NR "\""); print }' base "$part" >config.toml
-            prints 'is valid' timeout 60 "${@:2}" -config config.toml
+            prints 'is valid' timeout 60 "$@" -config config.toml
         done
     done
     test ! -e missing
     while read -r key; do
         grep -qE "^${key/'[].'/ = .*[ ]} = \[?@" base all || { echo "add the key $key to this test"; return 1; }
         count=$((count + 1))
-    done < <(awk -F ' *[|] *`?|` [|] ' '$3 ~ /^(absolute )?path(,|$)/ || $2 ~ /_paths$/ { print $2 }' "$(dirname "$0")/../../../docs/reference/$1")
+    done < <("$1" reference keys | awk -F ' *[|] *`?|` [|] ' '$3 ~ /^(absolute )?path(,|$)/ || $2 ~ /_paths$/ { print $2 }')
     test "$count" -gt 30
 }
 
 server_keys() {
     printf '%s\n' 'trust_domain = "example.org"' 'data_dir = @' 'api.address = "127.0.0.1:8081"' >base
-    opens_nothing configuration.md chancery k8s validate <"$(dirname "$0")/paths_server.txt"
+    opens_nothing chancery k8s validate <"$(dirname "$0")/paths_server.txt"
 }
 
 agent_keys() {
     local check=(chancery-agent validate -configOnly)
     printf '%s\n' 'trust_domain = "example.org"' 'servers = "127.0.0.1:1"' 'data_dir = @' 'trust_bundle_path = @' >base
-    opens_nothing agent-configuration.md "${check[@]}" <"$(dirname "$0")/paths_agent.txt"
+    opens_nothing "${check[@]}" <"$(dirname "$0")/paths_agent.txt"
 
     local digest
     digest=CHANCERY_AGENT_CONFIG_SHA256=$(sha256sum config.toml | cut -c -64)

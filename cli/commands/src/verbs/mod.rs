@@ -27,6 +27,7 @@ pub(crate) mod man;
 pub(crate) mod migrate;
 pub(crate) mod mint;
 pub(crate) mod oidc;
+pub(crate) mod reference;
 mod removal;
 pub(crate) mod role;
 pub(crate) mod rotate;

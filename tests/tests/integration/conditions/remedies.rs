@@ -48,8 +48,8 @@ fn remedies_every_command_is_accepted_as_printed() -> anyhow::Result<()> {
 
 #[test]
 fn remedies_every_key_is_in_the_generated_reference() -> anyhow::Result<()> {
-    let page = |name| fs::read_to_string(root().join("docs/reference").join(name));
-    let pages = [page("configuration.md")?, page("agent-configuration.md")?].concat();
+    let page = |program| crate::manual::reference(program, "keys");
+    let pages = [page("chancery")?, page("chancery-agent")?].concat();
     let keys = pages
         .lines()
         .filter_map(|row| row.strip_prefix("| `")?.split('`').next());

@@ -1,23 +1,14 @@
-//! Generates `docs/reference/grpc.md` from the comments in `proto/chancery` and from the server's
-//! authorization table. `CHANCERY_BLESS=1` writes the page.
+//! The gRPC methods, from the comments in `api/proto/chancery` and from the reviewed authorization table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chancery_cli::table;
 use prost_reflect::{
     DescriptorPool, EnumDescriptor, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor,
     MethodDescriptor, ServiceDescriptor,
 };
 
-const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/commented.bin"));
-const AUTHORIZATION: &str = include_str!("../../node/admission/src/authz/golden.txt");
-
-const INTRODUCTION: &str = "\
-# gRPC methods
-
-<!-- Generated from api/proto/chancery by a test. Run it with CHANCERY_BLESS=1 to update this page. -->
-
-These are the methods that Chancery adds to the APIs of SPIFFE and SPIRE. For those of SPIRE, see [compatibility](../reference/compatibility.md). Generate a
-client from the files in [`api/proto`](../../api/proto). Times are seconds since the Unix epoch, unless a field says otherwise.";
+const AUTHORIZATION: &str = include_str!("../../../admission/src/authz/golden.txt");
 
 /// Columns of the authorization table, and the names of their callers on the page.
 const CALLERS: [(&str, &str); 4] = [
@@ -53,7 +44,7 @@ const PLACES: [(Place, &str, &str); 3] = [
     (
         Place::Server,
         "Services of the server",
-        "Every node serves them on its admin socket (`api.admin_socket`) and its agent port (`api.address`). Each method lists who may call it:
+        "Every server serves them on its admin socket (`api.admin_socket`) and its agent port (`api.address`). Each method lists who may call it:
 
 | caller | who that is |
 | --- | --- |
@@ -70,21 +61,21 @@ const PLACES: [(Place, &str, &str); 3] = [
     ),
     (
         Place::Peer,
-        "Services between nodes",
-        "Nodes call each other on the peer port (`peer.address`), and identify each other by their pinned public keys. Only `Bootstrap` also answers \
-nodes that are not members. These services are not for other clients.",
+        "Services between servers",
+        "Servers call each other on the peer port (`peer.address`), and identify each other by their pinned public keys. Only `Bootstrap` also answers \
+servers that are not members. These services are not for other clients.",
     ),
 ];
 
-#[test]
-fn grpc_reference_matches_protos() {
-    let pool = DescriptorPool::decode(DESCRIPTORS).expect("the build script wrote it");
+/// Panics if an item of the `.proto` files has no comment. The test of the manual runs it.
+pub(super) fn methods() -> String {
+    let pool = DescriptorPool::decode(chancery_api::COMMENTED_FILE_DESCRIPTOR_SET)
+        .expect("the build script wrote it");
     let mut services: Vec<_> = pool.services().filter(|s| is_own(s.full_name())).collect();
     services.sort_by_key(|service| service.full_name().to_owned());
     let at = |wanted| services.iter().filter(move |s| place(s) == wanted);
 
     let mut page = Page::default();
-    page.add(INTRODUCTION);
     page.add(table(
         &["service", "methods"],
         PLACES.iter().flat_map(|(place, ..)| at(*place)).map(|s| {
@@ -99,8 +90,7 @@ fn grpc_reference_matches_protos() {
     }
     page.add("## Types of fields");
     page.field_types(&pool);
-    let page = page.blocks.join("\n\n") + "\n";
-    chancery_base::golden::check_file("docs/reference/grpc.md", &page);
+    page.blocks.join("\n\n") + "\n"
 }
 
 #[derive(Default)]
@@ -286,10 +276,4 @@ fn link(text: &str, heading: &str) -> String {
 
 fn cell(text: &str) -> String {
     text.replace("\n\n", " ").replace('|', r"\|")
-}
-
-fn table(headings: &[&str], rows: impl Iterator<Item = String>) -> String {
-    let rule = vec!["---"; headings.len()];
-    let head = [headings, &rule].map(|cells| format!("| {} |", cells.join(" | ")));
-    head.into_iter().chain(rows).collect::<Vec<_>>().join("\n")
 }
