@@ -44,7 +44,7 @@ fn refused(dir: &Path, boot: u64) -> String {
     for part in [
         &*dir.display().to_string(),
         "join again under a new id",
-        "docs/runbooks/a-node-with-a-damaged-or-full-disk.md",
+        "docs/runbooks/change-members.md#the-server-does-not-start",
     ] {
         assert!(error.contains(part), "{part:?} is not in {error:?}");
     }

@@ -30,7 +30,7 @@ upgrade_from_release() {
     for host in laptop host-1 host-3; do install_package "$PACKAGES" "$host"; done
     for host in host-1 host-3; do type_on "$host" 'systemctl restart chancery-agent'; done
 
-    level=$(sed -n 's/^| \([0-9]*\) | .*/\1/p' docs/reference/releases.md | tail -n 1)
+    level=$(sed -n 's/^| \([0-9]*\) | .*/\1/p' docs/runbooks/upgrade.md | tail -n 1)
     for host in node-1 payments-1; do
         WAIT=900 eventually "$host" "chancery cluster status -output json | grep -E '\"feature_level\": ?$level\b'"
     done

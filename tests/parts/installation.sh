@@ -50,9 +50,23 @@ type_on() {
     try_on "$@" || { cat "$dir/output" >&2; fail "on $1: $2"; }
 }
 
-# Runs the marked commands of a page, each on the hosts of its mark, as a user would type them: one session on each host.
+# Prints a page, or for PAGE#anchor only that section with its subsections.
+section() {
+    [[ $1 == *'#'* ]] || { cat "$1"; return; }
+    awk -v wanted="${1#*#}" '/^ *```/ { code = !code }
+        !code && /^#+ / {
+            if (level && length($1) <= level) exit
+            anchor = tolower(substr($0, length($1) + 2)); gsub(/[^a-z0-9 _-]/, "", anchor); gsub(/ /, "-", anchor)
+            if (!level && anchor == wanted) level = length($1)
+        }
+        level { print }
+        END { exit !level }' "${1%%#*}"
+}
+
+# Runs the marked commands of a page or section, each on the hosts of its mark, as a user would type them: one session on each host.
 run_page() {
-    local page=$1 line hosts="" block="" is_block=0 host from
+    local text line hosts="" block="" is_block=0 host from
+    text=$(section "$1") || fail "$1 does not exist"
     while IFS= read -r line; do
         case "$is_block$line" in
             '0<!-- on '*) hosts=${line#<!-- on } hosts=${hosts% -->} ;;
@@ -74,7 +88,7 @@ run_page() {
                 ;;
             1*) block+="$line"$'\n' ;;
         esac
-    done <"$page"
+    done <<<"$text"
 }
 
 # Writes FOLDER/packages, and the server with a higher version as FOLDER/newer.deb.

@@ -25,14 +25,18 @@ pub struct Pages {
 }
 
 impl Pages {
-    /// Reads pages by their paths in the repository.
+    /// Reads pages by their paths in the repository. `PATH#anchor` is one section with its subsections.
     ///
     /// # Errors
-    /// A page cannot be read, or has a block without an end.
+    /// A page cannot be read, lacks the section, or has a block without an end.
     pub fn read(pages: &[String]) -> anyhow::Result<Self> {
         let mut blocks = Vec::new();
         for page in pages {
-            let text = std::fs::read_to_string(root().join(page)).context(page.clone())?;
+            let (path, anchor) = page.split_once('#').unwrap_or((page, ""));
+            let mut text = std::fs::read_to_string(root().join(path)).context(page.clone())?;
+            if !anchor.is_empty() {
+                text = section(&text, anchor).with_context(|| format!("{page} does not exist"))?;
+            }
             blocks.extend(blocks_of(page, &text)?);
         }
         let blocks = blocks.into_iter().map(|block| (block, false)).collect();
@@ -98,6 +102,38 @@ impl Pages {
     }
 }
 
+/// `text` with empty lines outside the section, so that lines keep their numbers.
+fn section(text: &str, anchor: &str) -> Option<String> {
+    let mut kept = String::new();
+    let mut is_code = false;
+    let mut section_level = None;
+    for line in text.lines() {
+        is_code ^= line.trim_start().starts_with("```");
+        let title = line.trim_start_matches('#');
+        let level = line.len() - title.len();
+        if !is_code && level > 0 {
+            match section_level {
+                None if anchor_of(title) == anchor => section_level = Some(level),
+                Some(open) if level <= open => break,
+                _ => {}
+            }
+        }
+        if section_level.is_some() {
+            kept.push_str(line);
+        }
+        kept.push('\n');
+    }
+    section_level.map(|_| kept)
+}
+
+fn anchor_of(title: &str) -> String {
+    title
+        .trim()
+        .to_lowercase()
+        .replace(|c: char| !c.is_alphanumeric() && !" -_".contains(c), "")
+        .replace(' ', "-")
+}
+
 fn blocks_of(page: &str, text: &str) -> anyhow::Result<Vec<Block>> {
     let mut blocks = Vec::new();
     // The block that is open, and its indentation.
@@ -149,6 +185,14 @@ mod tests {
         let found: Vec<_> = blocks.iter().map(|b| (b.line, b.text.as_str())).collect();
         assert_eq!(found, [(4, "one\n"), (10, "two\n  three\n\n")]);
         assert!(blocks_of("a.md", "```\nopen\n").is_err());
+    }
+
+    #[test]
+    fn section_has_its_subsections_and_keeps_line_numbers() {
+        let page = "# A\n## `B`'s\n```\n# comment\n```\n### C\n## D\n";
+        let expected = "\n## `B`'s\n```\n# comment\n```\n### C\n";
+        assert_eq!(section(page, "bs").unwrap(), expected);
+        assert_eq!(section(page, "comment"), None);
     }
 
     #[test]

@@ -15,11 +15,11 @@ pub(super) fn docker(file: &mut ConfigFile) -> Option<DockerSettings> {
     let template = || other("the same, with `%d`", template);
     let settings = DockerSettings {
         docker_socket: file.or("workload_attestor.docker.docker_socket_path", socket(), "\"/var/run/docker.sock\"",
-            "Socket of the Docker engine. Without the section `[workload_attestor.docker]`, workloads have no [`docker` selectors](guides/agent/containers.md)."),
+            "Socket of the Docker engine. Without the section `[workload_attestor.docker]`, workloads have no [`docker` selectors](guides/register-a-workload.md#containers)."),
         podman_socket: file.or("workload_attestor.docker.podman_socket_path", socket(), "\"/run/podman/podman.sock\"",
             "Socket of Podman."),
         rootless_uids: file.or("workload_attestor.docker.rootless_uids", other("list of user IDs", uids), "[]",
-            "Users whose [rootless engines](reference/agent.md#rootless-containers) are trusted. Each can claim any `docker` selector."),
+            "Users whose [rootless engines](guides/register-a-workload.md#rootless-containers) are trusted. Each can claim any `docker` selector."),
         docker_template: file.or("workload_attestor.docker.docker_socket_path_template", template(), "\"/run/user/%d/docker.sock\"",
             "Socket of a user's Docker engine; `%d` is the user ID."),
         podman_template: file.or("workload_attestor.docker.podman_socket_path_template", template(), "\"/run/user/%d/podman/podman.sock\"",
@@ -31,7 +31,7 @@ pub(super) fn docker(file: &mut ConfigFile) -> Option<DockerSettings> {
 #[rustfmt::skip]
 pub(super) fn systemd(file: &mut ConfigFile) -> Option<SystemdSettings> {
     let bus_address = file.optional("workload_attestor.systemd.bus_address", other("D-Bus address", bus_address), "the system bus",
-        "Where the agent reaches systemd. Without the section `[workload_attestor.systemd]`, workloads have no [`systemd` selectors](guides/agent/systemd-services.md).");
+        "Where the agent reaches systemd. Without the section `[workload_attestor.systemd]`, workloads have no [`systemd` selectors](guides/register-a-workload.md#systemd-services).");
     file.has_section("workload_attestor.systemd").then_some(SystemdSettings { bus_address })
 }
 

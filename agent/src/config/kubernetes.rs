@@ -34,7 +34,7 @@ pub(super) fn node_attestor(file: &mut ConfigFile) -> Option<K8sPsat> {
 #[rustfmt::skip]
 pub(super) fn workload_attestor(file: &mut ConfigFile) -> Option<K8sSettings> {
     let source: String = file.or("workload_attestor.k8s.source", one_of(&["kubelet", "api_server"]), "\"kubelet\"",
-        "Where the agent reads the pods of its Kubernetes node. Without the section `[workload_attestor.k8s]`, workloads have no [`k8s` selectors](reference/kubernetes-attestation.md#workload-selectors).");
+        "Where the agent reads the pods of its Kubernetes node. Without the section `[workload_attestor.k8s]`, workloads have no [`k8s` selectors](guides/kubernetes.md#selectors-of-pods).");
     let node_name = file.optional("workload_attestor.k8s.node_name", text(253), "the variable `node_name_env`",
         "Name of this Kubernetes node, and host name of its kubelet. Without one, the agent connects to 127.0.0.1 and accepts any name in the kubelet's certificate.");
     let variable = file.or("workload_attestor.k8s.node_name_env", text(253), "\"MY_NODE_NAME\"",

@@ -36,15 +36,15 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     let socket_path = file.required("socket_path", absolute_path(),
         "Socket of the Workload API.");
     let admin_socket_path = file.optional("admin_socket_path", absolute_path(), "none",
-        "Socket of the [Delegated Identity API](guides/agent/delegation.md) and of [`logger` and `debug`](guides/agent/monitoring.md#log-level-and-state), with mode 0770; not in or below the folder of `socket_path`.");
+        "Socket of the [Delegated Identity API](guides/agent/envoy.md#delegates-and-brokers) and of [`logger` and `debug`](guides/monitoring.md#an-agents-log-level-and-state), with mode 0770; not in or below the folder of `socket_path`.");
     endpoints::check_private(file, "admin_socket_path", admin_socket_path.as_deref(), socket_path.as_deref());
     let authorized_delegates = endpoints::delegates(file, trust_domain.as_ref(), admin_socket_path.is_some());
     let join_token_file = file.optional("join_token_file", absolute_path(), "none",
-        "File with a join token, as `chancery token generate` prints it or the token alone. The flag `-joinTokenFile` overrides it, and also reads a pipe such as `/dev/stdin`. The agent attests again with [a new token](reference/agent.md#new-trust-bundle-or-join-token).");
+        "File with a join token, alone or as SPIRE's `token generate` prints it; `chancery-agent join` writes this file. The flag `-joinTokenFile` overrides it, and also reads a pipe such as `/dev/stdin`. The agent attests again with [a new token](reference/agent.md#new-trust-bundle-or-join-token).");
     let keys: String = file.or("keys", one_of(&["disk", "memory"]), "\"disk\"",
         "Where the agent's key is. `memory`: the agent never writes it, and attests again at each start.");
     let workload_key_type: String = file.or("workload_x509_svid_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048"]), "\"ec-p256\"",
-        "[Key type](reference/key-types.md) of the X.509-SVIDs of workloads. RSA keys are slow to generate.");
+        "[Key type](guides/keys.md#key-types) of the X.509-SVIDs of workloads. RSA keys are slow to generate.");
     let sync_interval = file.or("sync_interval", duration(SECOND, HOUR), "\"5s\"",
         "How often the agent asks for changes if the server does not send them.");
     let x509pop = x509pop(file);
@@ -101,11 +101,11 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         file.report("enable_proof_tokens", "needs enable_wit_svids = true");
     }
     file.or("watch_revocations", boolean(), "true",
-        "Has no effect: the agent always follows the [revocations of swarms](guides/agent/revocations.md).");
+        "Has no effect: the agent always follows the [revocations of swarms](guides/swarms.md#refuse-revoked-identities).");
     let allow_open_socket_dir = file.or("allow_open_socket_dir", boolean(), "false",
         "Whether the agent's sockets may be in a directory that other users can write to, such as an `emptyDir` of Kubernetes. Those users can replace a socket and give workloads a false trust bundle.");
     let log_level: String = file.or("log_level", one_of(&["panic", "fatal", "error", "warn", "info", "debug", "trace"]), "\"info\"",
-        "Lowest severity that is logged at the start; `panic` and `fatal` log nothing. The variable `RUST_LOG` overrides it, and [`logger set`](guides/agent/monitoring.md#log-level-and-state) changes it.");
+        "Lowest severity that is logged at the start; `panic` and `fatal` log nothing. The variable `RUST_LOG` overrides it, and [`logger set`](guides/monitoring.md#an-agents-log-level-and-state) changes it.");
     let log_level = ["error", "warn", "info", "debug", "trace"].into_iter().find(|level| *level == log_level).unwrap_or("off");
     let log_format = file.or("log_format", one_of(&["text", "json"]), "\"text\"",
         "Format of the log. `json`: one object for each line.");

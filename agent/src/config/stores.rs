@@ -10,7 +10,7 @@ use crate::svid_store::{FileStore, K8sSecretSettings, StoreSettings, VaultStore}
 #[rustfmt::skip]
 pub(super) fn stores(file: &mut ConfigFile) -> StoreSettings {
     let directory = file.optional("svid_store.file.directory", absolute_path(), "none",
-        "Folder of the [SVID store](guides/agent/svid-stores.md) `file`.");
+        "Folder of the [SVID store](guides/agent/files.md#svid-stores) `file`.");
     if file.has_section("svid_store.file") {
         file.needed("svid_store.file.directory", directory.as_ref(), "is required");
     }

@@ -100,7 +100,7 @@ const PEOPLE_KEYS: &[Key] = &[
     key("groups_claim", Type::Text { bytes_max: 256 }, Absent("`\"groups\"`"), "Claim with the person's groups. Dots name a nested claim, as in `realm_access.roles`."),
     key("scopes", Type::Texts { items_max: 32 }, Absent("none"), "Scopes that `chancery login` requests in addition to `openid`."),
     key("require_nonce", Type::Bool, Absent("`true`"), "Refuses ID tokens without a `nonce` claim, which binds a token to the key of the sign-in. Set it to `false` only for a provider whose device flow drops the nonce."),
-    key("require_at_hash", Type::Bool, Absent("`true`"), "Takes claims from the userinfo endpoint only if the ID token has an `at_hash` claim. Set it to `false` only if you [trust everybody who manages a client](reference/sign-in.md#claims-from-userinfo) at the provider."),
+    key("require_at_hash", Type::Bool, Absent("`true`"), "Takes claims from the userinfo endpoint only if the ID token has an `at_hash` claim. Set it to `false` only if you [trust everybody who manages a client](guides/sign-in.md#claims-from-userinfo) at the provider."),
     key("claims", Type::Other("table of up to 32 strings"), Absent("none"), "Claims that an ID token must have, with exactly these values, such as `hd` at Google. A claim that is a list must contain the value."),
 ];
 

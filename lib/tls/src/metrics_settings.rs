@@ -25,7 +25,7 @@ impl MetricsTlsSettings {
     #[rustfmt::skip]
     pub fn read(file: &mut ConfigFile, path: fn() -> Type<PathBuf>, has_address: bool) -> Option<Self> {
         let certificate = file.optional("metrics.tls.cert_file", path(), "none",
-            "PEM file with the certificate chain for [metrics over TLS](guides/metrics-tls.md). All three files are read again every 5 s.");
+            "PEM file with the certificate chain for [metrics over TLS](guides/monitoring.md#metrics-over-tls). All three files are read again every 5 s.");
         let key = file.optional("metrics.tls.key_file", path(), "required with `cert_file`",
             "PEM file with the private key of `cert_file`.");
         let client_ca_file = file.optional("metrics.tls.client_ca_file", path(), "none",

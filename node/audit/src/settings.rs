@@ -57,9 +57,9 @@ impl Settings {
         let directory = file.optional("audit.directory", path(), "`audit` in `data_dir`",
             "Directory of this server's [audit log](guides/audit.md). Created with mode 0700. Each server needs its own.");
         let on_failure = file.optional("audit.on_failure", one_of(&["continue", "refuse"]), "`\"refuse\"`",
-            "What the server does while it [cannot write events](reference/audit.md#if-events-cannot-be-written). `refuse`: it issues no SVIDs to workloads. `continue`: it issues them without events, and records the gap later.");
+            "What the server does while it [cannot write events](guides/audit.md#if-events-cannot-be-written). `refuse`: it issues no SVIDs to workloads. `continue`: it issues them without events, and records the gap later.");
         let reserve = file.optional("audit.reserve_mib", integer::<u64>(0, 1 << 20), "half of `storage.reserve_mib`",
-            "Disk space, in MiB, that the server sets aside so that it can write events [when the disk is full](reference/audit.md#if-the-disk-fills-up).");
+            "Disk space, in MiB, that the server sets aside so that it can write events [when the disk is full](guides/audit.md#if-the-disk-fills-up).");
         let to_log = file.or("audit.to_log", boolean(), "true",
             "Also writes each event to the ordinary log, subject to `log_level`.");
         let (mib, age) = (|| integer::<u64>(1, 1 << 20), || duration(MINUTE, 36_500 * DAY));

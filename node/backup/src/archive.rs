@@ -87,7 +87,7 @@ pub fn read(mut input: impl Read, key: &RecoveryKey, state: impl Write) -> anyho
     ensure!(
         start.starts_with(MAGIC),
         "this is not a full backup, whose name ends with .age. A file of `chancery backup save` has only the state: \
-         see docs/runbooks/restore-the-state.md"
+         see docs/runbooks/back-up-and-restore.md#go-back-to-an-earlier-state"
     );
     ensure!(start.windows(5).any(|bytes| bytes == b"\n--- "), DAMAGED);
     // The library's own messages need its translations, which a development build reads from its source.

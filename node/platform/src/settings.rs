@@ -44,7 +44,7 @@ pub struct Platform {
 #[rustfmt::skip]
 const KEYS: &[Key] = &[
     key("name", Kind::Text { bytes_max: NAME_BYTES_MAX }, Required, "Name in its URL and in the parent ID `/spire/platform/NAME`: lower-case letters, digits and hyphens."),
-    key("preset", Kind::Choice { of: NAMES }, Absent("none"), "Sets the [defaults for a known platform](reference/platforms.md#presets)."),
+    key("preset", Kind::Choice { of: NAMES }, Absent("none"), "Sets the [defaults for a known platform](guides/platforms.md#presets)."),
     key("issuer", Kind::Text { bytes_max: 1_024 }, Absent("that of the preset"), "URL of the issuer, exactly as in the `iss` claim."),
     key("audience", Kind::Text { bytes_max: 1_024 }, Absent("`/platforms/NAME` below `issuance.jwt_issuer`"), "Value of the `aud` claim. Use one that nothing else accepts."),
     key("claims", Kind::Other("table of strings or lists of strings"), Absent("required, except with the presets `aws` and `kubernetes`"), "Claims that every token must have, each with one of these values. A claim that is a list must contain one."),

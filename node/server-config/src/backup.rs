@@ -21,7 +21,7 @@ pub struct Backup {
 
 #[rustfmt::skip]
 pub(super) fn read(file: &mut ConfigFile) -> Backup {
-    let store = file.optional("backup.store", text(1_024), "none", "[Address](reference/backups.md#the-object-store) of an S3-compatible store, to which each server sends its full backups and its admin log, encrypted for the recovery key.");
+    let store = file.optional("backup.store", text(1_024), "none", "[Address](runbooks/back-up-and-restore.md#the-object-store) of an S3-compatible store, to which each server sends its full backups and its admin log, encrypted for the recovery key.");
     check_address(file, "backup.store", store.as_deref());
     Backup {
         store,

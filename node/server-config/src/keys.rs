@@ -155,12 +155,12 @@ impl TokenName {
 #[rustfmt::skip]
 pub(super) fn read(file: &mut ConfigFile, data_dir: Option<&Path>, plugins: &[PluginConfig]) -> Option<Keys> {
     let backend = file.optional("keys.backend", one_of(&["memory", "disk", "pkcs11", "plugin"]), "required ([defaults](reference/configuration.md#defaults))",
-        "Where the private keys of authorities are: `memory`, in this process, lost when it stops; `disk`, [in files on this machine](reference/keys.md#keys-on-disk); `pkcs11`, in an [HSM](guides/keys.md); `plugin`, in a [KeyManager plugin](reference/plugins.md#keymanager).");
+        "Where the private keys of authorities are: `memory`, in this process, lost when it stops; `disk`, [in files on this machine](guides/keys.md#keys-in-files); `pkcs11`, in an [HSM](guides/keys.md); `plugin`, in a [KeyManager plugin](guides/plugins.md#keymanager).");
     let backend = Switch::new("keys.backend", backend.unwrap_or_else(|| "memory".to_owned()));
     let disk = disk(file, &backend, data_dir);
     let token = token(file, &backend, disk.as_ref());
     let shared = file.or("keys.plugin.shared", boolean(), "false",
-        "Declares that the KeyManager plugins of all servers have the [same keys](reference/plugins.md#shared-keys), so that servers can share authorities.");
+        "Declares that the KeyManager plugins of all servers have the [same keys](guides/plugins.md#shared-keys), so that servers can share authorities.");
     let concurrency = file.or("keys.plugin.concurrency", integer(1, 64), "8",
         "Number of SVIDs that the plugin signs in parallel.");
     backend.refuse_unused_except(file, (backend.choice == "pkcs11").then_some("disk"));
@@ -176,11 +176,11 @@ pub(super) fn read(file: &mut ConfigFile, data_dir: Option<&Path>, plugins: &[Pl
 #[rustfmt::skip]
 fn disk(file: &mut ConfigFile, backend: &Switch, data_dir: Option<&Path>) -> Option<DiskKeys> {
     let directory = file.optional("keys.disk.directory", path(), "required with `keys.backend = \"disk\"`",
-        "Directory of the key files, outside `data_dir`. Created with mode 0700 if its parent exists. Only one process can use it at a time, and it must hold nothing else. With `keys.backend = \"pkcs11\"`, it has the old keys during a [move to an HSM](runbooks/move-to-an-hsm.md).");
+        "Directory of the key files, outside `data_dir`. Created with mode 0700 if its parent exists. Only one process can use it at a time, and it must hold nothing else. With `keys.backend = \"pkcs11\"`, it has the old keys during a [move to an HSM](guides/keys.md#move-to-an-hsm).");
     let passphrase_file = file.optional("keys.disk.passphrase_file", path(), "this or `allow_unencrypted` is required with `keys.backend = \"disk\"` ([defaults](reference/configuration.md#defaults))",
         "File with the passphrase that encrypts the key files: 16 to 1024 bytes.");
     let previous_passphrase_file = file.optional("keys.disk.previous_passphrase_file", path(), "none",
-        "File with the old passphrase, to [change it](reference/keys.md#protection). It is read only if `passphrase_file` does not open a key.");
+        "File with the old passphrase, to [change it](guides/keys.md#protection). It is read only if `passphrase_file` does not open a key.");
     let allow_unencrypted = file.or("keys.disk.allow_unencrypted", boolean(), "false",
         "Allows key files without a passphrase. Anybody who can read them, or a copy of them, can then sign.");
     let is_moving = backend.choice == "pkcs11" && directory.is_some();
@@ -201,7 +201,7 @@ fn disk(file: &mut ConfigFile, backend: &Switch, data_dir: Option<&Path>) -> Opt
 #[rustfmt::skip]
 fn token(file: &mut ConfigFile, backend: &Switch, old_files: Option<&DiskKeys>) -> Option<Pkcs11> {
     let uri = file.optional(URI, text(4_096), "the keys below name module, token and PIN file",
-        "[PKCS#11 URI](reference/keys.md#pkcs11-uris) of the token. It can replace `module`, `token_label`, `token_serial` and `pin_file`.");
+        "[PKCS#11 URI](guides/keys.md#keys-in-the-token) of the token. It can replace `module`, `token_label`, `token_serial` and `pin_file`.");
     let module = file.optional("keys.pkcs11.module", path(), "required with `keys.backend = \"pkcs11\"`",
         "PKCS#11 library of the HSM.");
     let label = file.optional("keys.pkcs11.token_label", text(32), "this or `token_serial` is required with `keys.backend = \"pkcs11\"`",
@@ -213,13 +213,13 @@ fn token(file: &mut ConfigFile, backend: &Switch, old_files: Option<&DiskKeys>) 
     let pin_credential = file.optional("keys.pkcs11.pin_credential", text(255), "this or `pin_file` is required with `keys.backend = \"pkcs11\"`",
         "Name of the systemd credential (`LoadCredential=`, `LoadCredentialEncrypted=`) with the user PIN: a file in `$CREDENTIALS_DIRECTORY`.");
     let login = file.or("keys.pkcs11.login", boolean(), "true",
-        "`false` for a [token without a login](reference/keys.md#pin). Then no PIN is configured.");
+        "`false` for a [token without a login](guides/keys.md#pin). Then no PIN is configured.");
     let init_parameters = file.optional("keys.pkcs11.init_parameters", text(4_096), "none are passed",
-        "Text that the module receives when it is initialised (`pReserved` of `C_Initialize`). [NSS](reference/keys.md#supported-hsms) needs it.");
+        "Text that the module receives when it is initialised (`pReserved` of `C_Initialize`). [NSS](guides/keys.md#supported-hsms) needs it.");
     let ignore_cka_local = file.or("keys.pkcs11.ignore_cka_local", boolean(), "false",
-        "Accepts [keys whose `CKA_LOCAL` is false](reference/keys.md#keys-in-the-token), for tokens that report this for keys that they generated. All other checks of a key stay.");
+        "Accepts [keys whose `CKA_LOCAL` is false](guides/keys.md#keys-in-the-token), for tokens that report this for keys that they generated. All other checks of a key stay.");
     let wrappable_keys = file.or("keys.pkcs11.wrappable_keys", boolean(), "false",
-        "Creates and accepts keys that may leave the HSM under a wrapping key, for [backups](reference/keys.md#backups-of-the-hsm). Must be the same on every server.");
+        "Creates and accepts keys that may leave the HSM under a wrapping key, for [backups](guides/keys.md#backups-of-the-hsm). Must be the same on every server.");
     let sessions = file.or("keys.pkcs11.sessions", integer(1, 64), "4",
         "Number of PKCS#11 sessions that sign in parallel, each on its own thread.");
     let deadline = file.or("keys.pkcs11.deadline", duration(Duration::from_millis(100), MINUTE), "\"5s\"",
@@ -227,7 +227,7 @@ fn token(file: &mut ConfigFile, backend: &Switch, old_files: Option<&DiskKeys>) 
     let queue = file.or("keys.pkcs11.queue", integer(1, 65_536), "1024",
         "Most signatures that may wait for a session; further ones are refused at once.");
     let delete_expired_keys = file.or("keys.pkcs11.delete_expired_keys", boolean(), "false",
-        "Deletes the key of an authority from the HSM [a day after it has expired](reference/keys.md#expired-keys). Keys on disk or in memory are always deleted then.");
+        "Deletes the key of an authority from the HSM [a day after it has expired](guides/keys.md#expired-keys). Keys on disk or in memory are always deleted then.");
     if backend.choice != "pkcs11" {
         return None;
     }

@@ -18,7 +18,7 @@ use super::{Keys, Problem, Switch};
 #[rustfmt::skip]
 pub(super) fn read(file: &mut ConfigFile, keys: Option<&Keys>, plugins: &[PluginConfig]) -> Option<Settings> {
     let authority = file.or("upstream.authority", one_of(&["self", "disk", "pkcs11", "parent", "vault", "plugin", "manual"]), "\"self\"",
-        "Upstream CA that signs this cluster's authorities ([upstream CAs](reference/upstream.md)). `self`: none, each authority is a root. `disk`, `pkcs11`: an existing CA, with its key in a file or in the token of `keys.pkcs11`. `manual`: an [offline CA](reference/upstream.md#an-offline-ca). `parent`: a parent cluster, Chancery or SPIRE. `vault`: Vault or OpenBao. `plugin`: an [UpstreamAuthority plugin](reference/plugins.md#upstreamauthority). Must be the same on every server.");
+        "Upstream CA that signs this cluster's authorities ([upstream CAs](guides/company-pki.md)). `self`: none, each authority is a root. `disk`, `pkcs11`: an existing CA, with its key in a file or in the token of `keys.pkcs11`. `manual`: an [offline CA](guides/company-pki.md#an-offline-ca). `parent`: a parent cluster, Chancery or SPIRE. `vault`: Vault or OpenBao. `plugin`: an [UpstreamAuthority plugin](guides/plugins.md#upstreamauthority). Must be the same on every server.");
     let authority = Switch::new("upstream.authority", authority);
     let disk = disk(file, &authority);
     let token = token(file, &authority, keys);

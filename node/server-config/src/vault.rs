@@ -19,7 +19,7 @@ const METHODS: [&str; 4] = [
 pub(super) fn read(file: &mut ConfigFile, authority: &Switch) -> Option<VaultSettings> {
     const ADDRESS: &str = "upstream.vault.vault_addr";
     let address = file.optional(ADDRESS, text(2_048), "required with `upstream.authority = \"vault\"`",
-        "URL of the [Vault or OpenBao server](reference/upstream.md#vault-or-openbao-as-upstream). `http` is allowed only with a loopback address.");
+        "URL of the [Vault or OpenBao server](guides/company-pki.md#vault-or-openbao-as-upstream). `http` is allowed only with a loopback address.");
     let namespace = file.optional("upstream.vault.namespace", text(255), "none",
         "Namespace of the PKI engine and the auth method.");
     let pki = file.or("upstream.vault.pki_mount_point", text(255), "\"pki\"",

@@ -121,7 +121,7 @@ pub(crate) fn open_store(data_dir: &Path) -> anyhow::Result<RocksStore> {
             anyhow!(
                 "cannot open the store {}: {error}; if its files are damaged or missing, set the data directory {} \
                  aside with `chancery cluster rejoin -yes` and let the node join again under a new id \
-                 (docs/runbooks/a-node-with-a-damaged-or-full-disk.md)",
+                 (docs/runbooks/change-members.md#the-server-does-not-start)",
                 path.display(),
                 data_dir.display()
             )

@@ -13,7 +13,7 @@ use std::fmt;
 /// What to do with a store or data directory that cannot be trusted.
 pub(crate) const REMEDY: &str = "this node must not vote with this data: set it aside with \
     `chancery cluster rejoin -yes` and let the node join again under a new id \
-    (docs/runbooks/a-node-with-a-damaged-or-full-disk.md)";
+    (docs/runbooks/change-members.md#the-server-does-not-start)";
 
 /// Named part of a store. All columns share one write-ahead log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,4 +1,4 @@
-//! The rules of docs/reference/departments.md, written without the product's code and without indexes.
+//! The rules of docs/guides/departments.md, written without the product's code and without indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

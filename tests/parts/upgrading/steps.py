@@ -120,8 +120,8 @@ class Upgrade:
 
     @property
     def new_level(self) -> int:
-        """The last level in the table of docs/reference/releases.md."""
-        page = Path(__file__).parents[3] / "docs/reference/releases.md"
+        """The last level in the table of docs/runbooks/upgrade.md."""
+        page = Path(__file__).parents[3] / "docs/runbooks/upgrade.md"
         return max(map(int, re.findall(r"^\| (\d+) \|", page.read_text(), re.MULTILINE)))
 
     def roll(self, cluster: Cluster, version: Version) -> None:

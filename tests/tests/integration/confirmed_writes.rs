@@ -164,7 +164,7 @@ async fn cluster_status_with_two_old_disks_names_cause_on_every_node() -> anyhow
         waiting.push(start(node)?);
         let condition = reports(node, "data_dir_outdated").await?;
         ensure!(condition.cause.contains("older copy"), "{condition:?}");
-        let runbook = "a-node-with-a-damaged-or-full-disk.md";
+        let runbook = "change-members.md#the-data-directory-is-an-older-copy";
         ensure!(condition.runbook.contains(runbook), "{condition:?}");
     }
     let condition = reports(&leader, "too_many_outdated_nodes").await?;

@@ -84,7 +84,7 @@ replaced_enrolment() {
     eventually lacks enrolment_ignored at 2 cluster status -output json
 }
 
-# The steps of "A cluster in the wrong department" in docs/reference/departments.md.
+# The steps of "A cluster in the wrong department" in docs/guides/departments.md.
 wrong_department() {
     local old cluster
     department shop

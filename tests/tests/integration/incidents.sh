@@ -202,7 +202,7 @@ leaked_key() {
     chancery-agent exec -socketPath web-1/public/api.sock -spiffeID "$S/web" -write files -noX509 -jwtFile token=db >exec.log 2>&1 & PID[exec]=$!
     eventually has_valid_file
 
-    prints 'Not confirmed: web-2' follow a-leaked-key
+    prints 'Not confirmed: web-2' follow a-stolen-host 'A leaked key'
     [ "$(grep -c 'downstream clusters' out)" = 0 ]
     for name in web-1 till; do refuses 'was rekeyed' validate "$name" "$token"; validate "$name" "$child"; done
     eventually has_valid_file

@@ -17,14 +17,13 @@ use chancery_tests::tls::connect_admin;
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::Value;
 
-const KEY_CEREMONY: &str = "key-ceremony.md";
+/// `key_ceremony` runs this page.
+const HSM: &str = "hsm.md";
 const STOLEN_CA_KEY: &str = "a-stolen-ca-key.md";
-/// incidents.sh runs these pages.
-const INCIDENTS: [&str; 2] = ["a-leaked-key.md", "a-stolen-host.md"];
+/// incidents.sh runs this page.
+const INCIDENTS: &str = "a-stolen-host.md";
 /// tests/parts/kube/recovery.py runs this page.
 const KUBERNETES: &str = "recovery-on-kubernetes.md";
-/// tests/parts/move-to-hsm.sh runs this page.
-const MOVE_TO_HSM: &str = "move-to-an-hsm.md";
 /// Files that the servers share or need before their first start, as
 /// docs/guides/install-by-hand.md creates them.
 const SECRETS: [&str; 2] = ["chancery.cluster-secret", "chancery.keys-passphrase"];
@@ -61,9 +60,10 @@ async fn members(server: &Server, voters: usize, learners: usize) -> anyhow::Res
 }
 
 /// Joins a cluster with the token that a member has written to `/root/join-token`.
-fn join_by_token(member: &Server, joining: &Server, setting: &str) -> anyhow::Result<()> {
+fn join_by_token(member: &Server, joining: &Server) -> anyhow::Result<()> {
     let token = "/etc/credstore/chancery.join-token";
     member.copy("/root/join-token", joining, token)?;
+    let setting = "join_token_file = \"/run/credentials/chancery.service/chancery.join-token\"\n";
     joining.configure(setting, "")?;
     joining.run("systemctl start chancery")?;
     Ok(())
@@ -79,8 +79,7 @@ fn last_backup(server: &Server) -> anyhow::Result<f64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     let mut pages = Pages::below("docs/runbooks", |name| {
-        ![KEY_CEREMONY, KUBERNETES, MOVE_TO_HSM, STOLEN_CA_KEY].contains(&name)
-            && !INCIDENTS.contains(&name)
+        ![HSM, INCIDENTS, KUBERNETES, STOLEN_CA_KEY].contains(&name)
     })?;
     let servers = Servers::install(5)?;
     create_secrets(&servers)?;
@@ -88,24 +87,32 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
 
     let changes = "change-members.md";
     one.configure("", "")?;
-    one.run(&pages.block(changes, "chancery cluster init")?)?;
+    // `init` and `join` need systemd, so this test forms its clusters with tokens.
+    one.run("chancery cluster init -config /etc/chancery/chancery.toml; systemctl start chancery")?;
     // Commands find the socket of a real package by themselves.
     one.run("export SPIRE_SERVER_PRIVATE_SOCKET=/run/chancery/api.sock")?;
-    one.run(&pages.block(changes, "chancery cluster members")?)?;
-    let token = pages.block(changes, "(umask 077; chancery cluster token >")?;
-    let setting = pages.block(changes, "[cluster]")?;
-    let setting = setting.replace("[cluster]\n", "");
+    one.run(&pages.block(changes, "chancery member list")?)?;
+    let token = "(umask 077; chancery cluster token > join-token)";
     // A new cluster offers tokens as soon as its feature level is known.
-    eventually("a token", LIMIT, || async { one.run(&token).map(Some) }).await?;
+    eventually("a token", LIMIT, || async { one.run(token).map(Some) }).await?;
     for joining in [&two, &three] {
-        one.run(&token)?;
-        join_by_token(&one, joining, &setting)?;
+        one.run(token)?;
+        join_by_token(&one, joining)?;
     }
     members(&one, 3, 0).await?;
 
+    let routine = "routine.md";
+    // Its exit code depends on the duties that these servers leave undone, such as backups.
+    let status = text(&one.output(&pages.block(routine, "chancery status")?)?);
+    ensure!(status.contains("Trust domain"), "{status}");
+    one.run("chancery invite admin alice")?;
+    for start in ["chancery lock", "chancery role list", "chancery rotate"] {
+        one.run(&pages.block(routine, start)?)?;
+    }
+
     // Before members leave: for ten minutes they count as possible issuers.
     let rotation = "rotate-an-authority.md";
-    one.run(&pages.block(rotation, "export SPIRE_SERVER")?)?;
+    one.run(&pages.block(rotation, "OLD=")?)?;
     let show = pages.block(rotation, "chancery localauthority x509 show")?;
     eventually("an authority without holders", LIMIT, || async {
         Ok(one.run(&show)?.contains("No holders left").then_some(()))
@@ -126,13 +133,14 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     client.append_bundle(published).await?;
     let revoke = pages.block(rotation, "chancery localauthority jwt taint")?;
     one.run(&revoke.replace("KEY_ID", "downstream"))?;
-    for start in ["chancery status", "chancery bundle", "chancery token"] {
-        one.run(&pages.block("cold-start.md", start)?)?;
+    let recovery = "recover-from-one-survivor.md";
+    for start in ["chancery bundle", "chancery token"] {
+        one.run(&pages.block(recovery, start)?)?;
     }
 
     for joining in [&four, &five] {
         one.run(&token.replace("token >", "token -learner >"))?;
-        join_by_token(&one, joining, &setting)?;
+        join_by_token(&one, joining)?;
     }
     members(&one, 3, 2).await?;
     one.run(&pages.block(changes, "chancery cluster promote 4 5")?)?;
@@ -152,18 +160,14 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
         server.configure(&servers.peers(3), "")?;
         server.run(&restart)?;
     }
-    let disks = "a-node-with-a-damaged-or-full-disk.md";
-    one.run(&pages.block(disks, "chancery cluster remove")?)?;
-    let join_again = pages.block(disks, "systemctl stop chancery")?;
+    one.run(&pages.block(changes, "chancery cluster remove")?)?;
+    let join_again = pages.block(changes, "systemctl stop chancery")?;
     three.run(&join_again)?;
     three.run("systemctl start chancery")?;
     let ids = members(&one, 3, 0).await?;
 
     // Each server keeps its address, and the others may receive it by command.
-    let restarted = pages.block(
-        changes,
-        "systemctl restart chancery\nchancery cluster members",
-    )?;
+    let restarted = pages.block(changes, "systemctl restart chancery\nchancery member list")?;
     one.run(&restarted)?;
     let mut update = pages.block(changes, "chancery cluster update 2")?;
     let shown = one.output("chancery cluster members -output json")?;
@@ -181,11 +185,10 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     // A server is lost, and a new one gets its name and address.
     let lost = ids.last().context("an ID")?;
     three.run("systemctl stop chancery; rm -r /var/lib/chancery/* /var/lib/chancery-keys/*")?;
-    let replace = pages.block(changes, "(umask 077; chancery cluster token -replaces")?;
-    let replace = replace.replace("-replaces 3", &format!("-replaces {lost}"));
+    let replace = token.replace("token >", &format!("token -replaces {lost} >"));
     // The others need a moment to notice that it has stopped.
     eventually("the token", LIMIT, || async { one.run(&replace).map(Some) }).await?;
-    join_by_token(&one, &three, &setting)?;
+    join_by_token(&one, &three)?;
     eventually("the replacement", LIMIT, || async {
         let is_replaced = !members(&one, 3, 0).await?.contains(lost);
         Ok(is_replaced.then_some(()))
@@ -193,8 +196,7 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     .await?;
     three.configure(&servers.peers(3), "")?;
 
-    let backups = "restore-the-state.md";
-    let full_backups = "back-up-and-restore.md";
+    let backups = "back-up-and-restore.md";
     ensure!(last_backup(&one)? == 0.0);
     one.run("chancery entry create -parentID spiffe://example.org/host -spiffeID spiffe://example.org/web -selector unix:uid:1")?;
     one.run(&pages.block(backups, "chancery backup save")?)?;
@@ -206,21 +208,15 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
         "a restart forgot the last backup"
     );
 
-    let recovery = "recover-from-one-survivor.md";
     for server in [&one, &two, &three] {
         server.run("systemctl stop chancery")?;
     }
     let look = pages.block(
         recovery,
-        "chancery cluster recover -config /etc/chancery/chancery.toml\n",
+        "chancery cluster recover -config /etc/chancery/chancery.toml -dryRun",
     )?;
-    let looked = one.output(&look)?;
-    ensure!(!looked.status.success());
-    ensure!(
-        text(&looked).contains("nothing was changed"),
-        "{}",
-        text(&looked)
-    );
+    let looked = one.run(&look)?;
+    ensure!(looked.contains("only member of a new cluster"), "{looked}");
     one.run(&pages.block(
         recovery,
         "chancery cluster recover -config /etc/chancery/chancery.toml -yes",
@@ -232,15 +228,12 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     }
     members(&one, 3, 0).await?;
 
-    // A message of the server, not a command.
-    pages.block(full_backups, "this node belongs to cluster OLD")?;
     let aside = pages.block(backups, "systemctl stop chancery")?;
     for server in [&one, &two, &three] {
         server.run(&aside)?;
     }
     one.run(&pages.block(backups, "FILE=")?)?;
-    one.run(&pages.block(backups, "chancery backup restore")?)?;
-    one.run(&pages.block(backups, "systemctl start chancery")?)?;
+    one.run(&pages.block(backups, "chancery init -restore \"$FILE\"")?)?;
     two.run("systemctl start chancery")?;
     three.run("systemctl start chancery")?;
     one.run(&pages.block(backups, "chancery agent allow-returns")?)?;
@@ -249,7 +242,7 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     ensure!(checked.contains("2 registration entries"), "{checked}");
 
     // No agent runs on these servers: a server's trust bundle stands for an agent's.
-    let append = pages.block(full_backups, "# As root on the host")?;
+    let append = pages.block(backups, "# As root on the host")?;
     let append = append.lines().last().context("the server's command")?;
     one.run(&format!("chancery bundle show > roots.pem\n{append}"))?;
 
@@ -258,22 +251,25 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     // `tests/parts/runbooks` also uses the invitations, and replaces a node.
     one.run(&pages.block(changes, "chancery invite server  ")?)?;
     one.run(&pages.block(backups, "chancery invite server")?)?;
-    one.run(&pages.block("cold-start.md", "chancery invite host")?)?;
+    one.run(&pages.block(recovery, "chancery invite host")?)?;
     pages.block(changes, "chancery invite server -replaces")?;
-    one.run(&pages.block(full_backups, "chancery agent allow-returns")?)?;
+    let downstream = "downstream-clusters.md";
+    one.run(&pages.block(downstream, "chancery token generate")?)?;
+    // The tests of `nested` run with such settings.
+    pages.block(downstream, "[upstream]")?;
     // These need the units and new machines: `tests/parts/packages` and `tests/parts/runbooks` run them.
     for start in [
         "chancery backup recovery-key",
         "systemctl start chancery-backup",
         "chancery backup verify",
-        "chancery init -restore",
+        "chancery init -restore chancery.age",
         "chancery join",
     ] {
-        pages.block(full_backups, start)?;
+        pages.block(backups, start)?;
     }
 
     // object_store.sh runs with such a setting.
-    pages.block(full_backups, "[backup]")?;
+    pages.block(backups, "[backup]")?;
 
     // A file that root left there.
     ensure!(rustix::process::geteuid().is_root(), "needs root");

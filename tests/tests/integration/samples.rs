@@ -817,11 +817,11 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
             ],
         "{archives:?}"
     );
-    let page = std::fs::read_to_string(root().join("docs/reference/releases.md"))?;
+    let page = std::fs::read_to_string(root().join("docs/runbooks/upgrade.md"))?;
     for level in OLDEST_LEVEL..=FEATURE_LEVEL {
         ensure!(
             page.contains(&format!("\n| {level} | ")),
-            "docs/reference/releases.md has no row for feature level {level}"
+            "docs/runbooks/upgrade.md has no row for feature level {level}"
         );
     }
     Ok(())

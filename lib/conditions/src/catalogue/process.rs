@@ -4,22 +4,22 @@ kinds! {
     LOG_BLOCKED: "log_blocked", Critical,
         meaning: "The log cannot be written: nothing reads its pipe, or its disk is full. Lines wait in memory or are lost.",
         remedy: "Restart the program that reads the log, or free disk space.",
-        runbook: "reference/telemetry.md#if-the-log-is-blocked";
+        runbook: "guides/monitoring.md#if-the-log-is-blocked";
 
     LOG_NOT_REOPENED: "log_not_reopened", Warning,
         meaning: "The log file could not be opened again; the log continues in the old file.",
         remedy: "Correct the path or its permissions, and send SIGHUP again.",
-        runbook: "reference/telemetry.md#logs";
+        runbook: "guides/monitoring.md#logs";
 
     CONNECTIONS_REFUSED: "connections_refused", Warning,
         meaning: "A port or socket has reached its limit of connections or of open calls, or cannot accept any.",
         remedy: "Raise the limit, or look for a client that does not close its connections or streams.",
-        runbook: "reference/pacing.md#refused-calls";
+        runbook: "reference/limits.md#refused-calls";
 
     SOCKET_LOST: "socket_lost", Critical,
         meaning: "The file of a Unix socket was deleted or replaced, and cannot be created again. New clients cannot connect.",
         remedy: "Correct the permissions of the socket's folder, or stop the other program that uses its path. The socket is then created again.",
-        runbook: "reference/installation.md#if-a-socket-is-deleted";
+        runbook: "getting-started/install.md#if-a-socket-is-deleted";
 
     SERVER_NAME_UNRESOLVED: "server_name_unresolved", Warning,
         meaning: "The name of a server, or of a server of the parent cluster, cannot be resolved. If a configured name belongs to no current server, this is reported only while no server is available.",
@@ -34,15 +34,15 @@ kinds! {
     TLS_HANDSHAKE_REFUSED: "tls_handshake_refused", Warning,
         meaning: "A peer, server or parent accepts none of the TLS versions, cipher suites or key exchange groups that this process offers.",
         remedy: "Make the lists in `[tls]` overlap on both sides, and restart the side that you changed.",
-        runbook: "reference/tls.md#refused-handshakes";
+        runbook: "guides/settings.md#refused-handshakes";
 
     WEB_CERTIFICATE_FAILING: "web_certificate_failing", Warning,
         meaning: "The certificate of the bundle endpoint, of OIDC discovery or of the metrics port cannot be renewed or loaded.",
         remedy: "Correct the cause before the current certificate expires. While `metrics.tls.client_ca_file` is unusable, no client can read metrics.",
-        runbook: "reference/tls.md#certificates-of-listeners";
+        runbook: "guides/settings.md#listeners";
 
     PLUGIN_FAILS: "plugin_fails", Warning,
         meaning: "An external plugin does not run, or refuses its new configuration.",
         remedy: "Read the plugin's lines in the log. It is restarted automatically.",
-        runbook: "reference/plugins.md#failures";
+        runbook: "guides/plugins.md#failures";
 }

@@ -16,7 +16,7 @@
 //!   others.
 //!
 //! SVIDs minted by administrators, CA certificates of downstream clusters and the cluster's own
-//! certificates do not use the queue, because they are few. `docs/reference/pacing.md` describes the effect.
+//! certificates do not use the queue, because they are few. `docs/reference/limits.md#overload` describes the effect.
 
 mod contention;
 mod lanes;

@@ -89,7 +89,7 @@ pub fn read(file: &mut ConfigFile) -> RateLimit {
     let signing = file.or("ratelimit.signing", boolean(), "true",
         "Limits each source IP address to 500 X.509 signatures (including renewals and downstream CAs) and 500 JWT signatures per second.");
     let raw = file.or("ratelimit.rules", tables(64, RATE_RULE), "[]",
-        "Other limits for some callers and methods, each in a table `[[ratelimit.rules]]`. The first rule that matches a call applies; without a match, the two keys above apply ([overload](reference/pacing.md)).");
+        "Other limits for some callers and methods, each in a table `[[ratelimit.rules]]`. The first rule that matches a call applies; without a match, the two keys above apply ([overload](reference/limits.md#overload)).");
     let mut rules = Vec::new();
     for (at, raw) in raw.into_iter().enumerate() {
         match rule(raw, &rules) {

@@ -260,7 +260,7 @@ fn conflict(machine: &Machine<'_>, member: &IdentityRecord, why: &str) -> anyhow
 fn other_token(uri: &Pkcs11Uri, keys: &Keys) -> Option<&'static str> {
     let Keys::Pkcs11(token) = keys else {
         return Some(
-            "-hsm is given, but this server does not use an HSM; to move its keys, see docs/runbooks/move-to-an-hsm.md",
+            "-hsm is given, but this server does not use an HSM; to move its keys, see docs/guides/keys.md#move-to-an-hsm",
         );
     };
     let (label, serial) = match &token.token {

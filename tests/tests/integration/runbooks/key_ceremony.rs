@@ -1,19 +1,25 @@
-//! The key ceremony, with three servers that share a SoftHSM token.
+//! The key ceremony, a failed HSM and an offline CA, with three servers that share a SoftHSM token.
 
 use chancery_tests::cluster::softhsm_module;
 use chancery_tests::documents::signing;
 
 use super::*;
 
-/// The sections of the runbook, by the start of their commands.
+const SECTIONS: [&str; 3] = [
+    "docs/guides/keys.md#key-ceremony",
+    "docs/runbooks/hsm.md",
+    "docs/guides/company-pki.md#an-offline-ca",
+];
+/// Matches all of them.
+const ANY: &str = "";
+
+/// The steps, by the start of their commands.
 const PINS: &str = "umask 077\nopenssl";
 const TOKEN: &str = "umask 077\ncat";
 const AUTHORITIES: &str = "export SPIRE_SERVER";
 const BACKUP: &str = "chancery backup save";
 const HSM_FROM_BACKUP: &str = "chancery hsm check";
 const KEYS_LOST: &str = "chancery hsm keys\nNEW=";
-const COMPROMISED: &str = "OLD=";
-const REVOKED: &str = "chancery localauthority x509 show";
 
 /// Configuration, request, the CA's two alternatives, and the result.
 const OFFLINE: [&str; 5] = [
@@ -31,11 +37,10 @@ struct Ceremony {
 
 impl Ceremony {
     fn prepare() -> anyhow::Result<Self> {
-        let page = format!("docs/runbooks/{KEY_CEREMONY}");
         let servers = Servers::install(3)?;
         create_secrets(&servers)?;
         let ceremony = Self {
-            pages: Pages::read(&[page])?,
+            pages: Pages::read(&SECTIONS.map(str::to_owned))?,
             servers,
         };
         let tokens = ceremony.tokens();
@@ -63,7 +68,7 @@ impl Ceremony {
 
     /// Runs the commands of a section on the first server; returns their output.
     fn run(&mut self, start: &str) -> anyhow::Result<String> {
-        let block = self.pages.block(KEY_CEREMONY, start)?;
+        let block = self.pages.block(ANY, start)?;
         let done = self.servers.server(1).run(&block)?;
         self.share_token()?;
         Ok(done)
@@ -156,7 +161,7 @@ async fn key_ceremony_commands_succeed_in_order() -> anyhow::Result<()> {
     first.run(&format!("rm -r {old}/*"))?;
     ceremony.create_token()?;
     ceremony.on_all("systemctl start chancery")?;
-    let renew = ceremony.pages.block(KEY_CEREMONY, KEYS_LOST)?;
+    let renew = ceremony.pages.block(ANY, KEYS_LOST)?;
     let lost = eventually("authorities in the new token", LIMIT, || async {
         first.run(&renew).map(Some)
     })
@@ -167,16 +172,25 @@ async fn key_ceremony_commands_succeed_in_order() -> anyhow::Result<()> {
 
     // An interrupted attempt leaves the key that it had prepared.
     first.run("chancery hsm keys -sweep -yes")?;
-    let replaced = ceremony.run(COMPROMISED)?;
+    // A revoked key can be deleted from the token.
+    let mut rotation = Pages::read(&["docs/runbooks/rotate-an-authority.md".to_owned()])?;
+    let replaced = first.run(&rotation.block(ANY, "OLD=")?)?;
+    ceremony.share_token()?;
     ensure!(replaced.contains("Tainted X.509 authority"), "{replaced}");
-    let swept = ceremony.run(REVOKED)?;
+    let swept = first.run(
+        "chancery localauthority x509 show
+        chancery localauthority x509 revoke -authorityID \"$OLD\" -force
+        chancery hsm keys -sweep -dryRun
+        chancery hsm keys -sweep -yes",
+    )?;
+    ceremony.share_token()?;
     for wanted in ["left, until", "Would destroy 1 key", "Destroyed"] {
         ensure!(swept.contains(wanted), "no {wanted}: {swept}");
     }
     ceremony.signs_everywhere().await?;
     // The next test and tests/parts/vault run these.
     for start in OFFLINE {
-        ceremony.pages.block(KEY_CEREMONY, start)?;
+        ceremony.pages.block(ANY, start)?;
     }
     ceremony.pages.finish()
 }
@@ -191,8 +205,7 @@ printf '%s\n' [ca] default_ca=ca certificate=root.pem private_key=root.key datab
 async fn offline_ca_request_survives_killed_leader_restore_and_sweep() -> anyhow::Result<()> {
     let mut ceremony = Ceremony::prepare()?;
     ceremony.create_token()?;
-    let [config, request, sign, _, certify] =
-        OFFLINE.map(|start| ceremony.pages.block(KEY_CEREMONY, start));
+    let [config, request, sign, _, certify] = OFFLINE.map(|start| ceremony.pages.block(ANY, start));
     let first = ceremony.servers.server(1);
     let until = async |script: &str| {
         eventually(script, LIMIT, || async { first.run(script).map(Some) }).await

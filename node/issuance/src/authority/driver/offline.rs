@@ -319,7 +319,7 @@ impl Driver {
             true => Ok(()),
             false => Err(Status::failed_precondition(
                 "an offline CA certifies one key for all nodes, so it needs an HSM that they share; see \
-                 docs/runbooks/move-to-an-hsm.md. If the cluster has one, ask a node that uses it, and first run \
+                 docs/guides/keys.md#move-to-an-hsm. If the cluster has one, ask a node that uses it, and first run \
                  `chancery localauthority migrate shared` if nodes have their own keys",
             )),
         }

@@ -61,7 +61,7 @@ pub fn translate_source(source: &Source<'_>) -> Result<Translation, HclError> {
             "Written from {} by `chancery migrate config`.",
             printable(source.origin)
         ),
-        "Every key: docs/reference/configuration.md. Check it with `chancery validate -config FILE`."
+        "Every key: docs/reference/configuration.md. Check it with `chancery server validate -config FILE`."
             .to_owned(),
     ]);
     let left_open = Config::parse(&toml, source.origin).err();
