@@ -62,6 +62,21 @@ pub struct Membership {
     /// Its scopes.
     #[serde(default)]
     pub scopes: Vec<String>,
+    /// Only if it acts for a user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extension: Option<Extension>,
+}
+
+/// What an identity's minter can give it with a fresh token of its user. These are the limits of its first
+/// mint, before the user's token shortened them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extension {
+    /// Time of its first mint, Unix seconds.
+    pub minted_at: i64,
+    /// Its latest end, Unix seconds.
+    pub end: i64,
+    /// Longest lifetime of its credentials in seconds.
+    pub ttl: i64,
 }
 
 /// The claim `chancery_user`: the person for whom an identity acts. The values are those of the

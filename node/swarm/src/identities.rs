@@ -1,7 +1,7 @@
-//! The live identities that this process has minted. They are in memory only: the audit log is the
+//! The live identities that this process has minted or extended. They are in memory only: the audit log is the
 //! record that lasts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub struct Identities {
 #[derive(Default)]
 struct Known {
     by_id: BTreeMap<Arc<str>, Arc<MintCall>>,
-    by_end: BTreeMap<i64, Vec<Arc<str>>>,
+    by_end: BTreeMap<i64, BTreeSet<Arc<str>>>,
     /// Until when identities that did not fit are live, by instance of their swarm.
     left_out: BTreeMap<u64, i64>,
 }
@@ -64,21 +64,9 @@ impl Identities {
         }
     }
 
-    /// Remembers the identities of a call.
+    /// Remembers the identities of a call that has minted or extended them.
     pub fn add(&self, call: MintCall, ids: &[SpiffeId]) {
-        let mut known = self.known();
-        if known.by_id.len() + ids.len() > COUNT_MAX {
-            let until = known.left_out.entry(call.instance).or_default();
-            *until = call.end.max(*until);
-            return;
-        }
-        let call = Arc::new(call);
-        for id in ids {
-            let id: Arc<str> = id.as_str().into();
-            let ending = known.by_end.entry(call.end).or_default();
-            ending.push(Arc::clone(&id));
-            known.by_id.insert(id, Arc::clone(&call));
-        }
+        self.known().add(call, ids);
     }
 
     /// This node's part of a page. Revoked identities are not marked.
@@ -146,17 +134,40 @@ impl Identities {
 }
 
 impl Known {
+    /// An identity that is known already keeps the later of both ends.
+    fn add(&mut self, call: MintCall, ids: &[SpiffeId]) {
+        if self.by_id.len() + ids.len() > COUNT_MAX {
+            let until = self.left_out.entry(call.instance).or_default();
+            *until = call.end.max(*until);
+            return;
+        }
+        let call = Arc::new(call);
+        for id in ids {
+            let id: Arc<str> = id.as_str().into();
+            if let Some(earlier) = self.by_id.get(&id) {
+                if earlier.end >= call.end {
+                    continue;
+                }
+                if let Some(ending) = self.by_end.get_mut(&earlier.end) {
+                    ending.remove(&id);
+                }
+            }
+            let ending = self.by_end.entry(call.end).or_default();
+            ending.insert(Arc::clone(&id));
+            self.by_id.insert(id, Arc::clone(&call));
+        }
+    }
+
     /// Returns whether it has forgotten any.
     fn forget_some(&mut self, now: i64) -> bool {
         let Some(mut ended) = self.by_end.first_entry().filter(|e| *e.key() < now) else {
             self.left_out.retain(|_, until| *until >= now);
             return false;
         };
-        let kept = ended.get().len().saturating_sub(FORGOTTEN_AT_ONCE);
-        for id in ended.get_mut().drain(kept..) {
+        for id in std::iter::from_fn(|| ended.get_mut().pop_first()).take(FORGOTTEN_AT_ONCE) {
             self.by_id.remove(&id);
         }
-        if kept == 0 {
+        if ended.get().is_empty() {
             ended.remove();
         }
         true
@@ -168,5 +179,30 @@ pub(super) fn page_size(request: &api::ListIdentitiesRequest) -> usize {
     match request.page_size as usize {
         0 => PAGE_MAX,
         size => size.min(PAGE_MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forget_some_extended_identity_stays_until_its_latest_end() {
+        let ids = [SpiffeId::parse("spiffe://example.org/swarm/s/t/a").unwrap()];
+        let mut known = Known::default();
+        for end in [10, 30, 20] {
+            let call = MintCall {
+                instance: 1,
+                minter: String::new(),
+                user: String::new(),
+                minted_at: 0,
+                end,
+            };
+            known.add(call, &ids);
+        }
+        while known.forget_some(30) {}
+        assert_eq!(known.by_id[ids[0].as_str()].end, 30);
+        while known.forget_some(31) {}
+        assert!(known.by_id.is_empty() && known.by_end.is_empty());
     }
 }

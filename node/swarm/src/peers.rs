@@ -73,7 +73,11 @@ impl Peers {
         }
 
         let identities = &mut page.identities;
-        identities.sort_unstable_by(|one, other| one.spiffe_id.cmp(&other.spiffe_id));
+        // Each node that has extended an identity lists it too. The latest end counts.
+        identities.sort_unstable_by(|one, other| {
+            (&one.spiffe_id, other.ends_at).cmp(&(&other.spiffe_id, one.ends_at))
+        });
+        identities.dedup_by(|one, other| one.spiffe_id == other.spiffe_id);
         let mut bytes = 0;
         let fitting = identities.iter().take(page_size(request));
         let fitting = fitting.take_while(|identity| {

@@ -69,9 +69,8 @@ impl Counted {
         match method.rsplit('/').next()? {
             "AttestAgent" => Some(Self::Attestation),
             "BatchNewX509SVID" | "BatchSignX509SVID" | "BatchNewWITSVID" | "NewJWTSVID"
-            | "RenewAgent" | "MintX509SVID" | "MintJWTSVID" | "MintWITSVID" | "Mint" | "Renew" => {
-                Some(Self::Svids)
-            }
+            | "RenewAgent" | "MintX509SVID" | "MintJWTSVID" | "MintWITSVID" | "Mint" | "Renew"
+            | "Extend" => Some(Self::Svids),
             _ => None,
         }
     }

@@ -3,6 +3,7 @@
 mod access_tokens;
 mod credentials;
 mod examples;
+mod extensions;
 mod failures;
 mod minters;
 mod nested;

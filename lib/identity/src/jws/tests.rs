@@ -59,6 +59,7 @@ fn wit_claims(workload: &Key) -> wit_svid::Claims {
             audiences: Vec::new(),
             resources: Vec::new(),
             scopes: vec!["read".into()],
+            extension: None,
         }),
     }
 }

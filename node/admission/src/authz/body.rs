@@ -22,6 +22,7 @@ const ATTACH_ESTATE: &str = "/chancery.department.v1.Estate/Attach";
 const CREATE_SIGN_IN: &str = "/chancery.access.v1.SignIns/CreateSignIn";
 const MINT: &str = "/chancery.swarm.v1.Minter/Mint";
 const RENEW: &str = "/chancery.swarm.v1.Minter/Renew";
+const EXTEND: &str = "/chancery.swarm.v1.Minter/Extend";
 
 /// Largest message of a caller without a certificate, and for methods whose request is empty or has
 /// only a mask.
@@ -49,9 +50,8 @@ impl RequestLimits {
         let message_bytes_max = match (method, caller) {
             (_, Caller::Local(_)) => return None,
             (ATTEST_AGENT, _) => ATTEST_BYTES_MAX,
-            (MINT | RENEW, Caller::Anonymous(_) | Caller::Key(_)) | (CREATE_SIGN_IN, _) => {
-                PROVED_BYTES_MAX
-            }
+            (MINT | RENEW | EXTEND, Caller::Anonymous(_) | Caller::Key(_))
+            | (CREATE_SIGN_IN, _) => PROVED_BYTES_MAX,
             (GET_BUNDLE | SUBSCRIBE, _) | (_, Caller::Anonymous(_)) => SMALL_BYTES_MAX,
             // Anybody can make a key.
             (_, Caller::Key(_)) if table::find(method).is_none_or(|row| row.callers.any) => {
@@ -114,7 +114,7 @@ mod tests {
             let expected = match method {
                 ATTEST_AGENT => (512 << 10, 512 << 10),
                 GET_BUNDLE | SUBSCRIBE => (4 << 10, 4 << 10),
-                MINT | RENEW => (64 << 10, 4 << 20),
+                MINT | RENEW | EXTEND => (64 << 10, 4 << 20),
                 CREATE_SIGN_IN => (64 << 10, 64 << 10),
                 ATTACH | ATTACH_ESTATE => (4 << 10, 512 << 10),
                 _ => (4 << 10, 4 << 20),

@@ -6,7 +6,8 @@
 //! Invariants:
 //!
 //! - Every certificate and token of an identity expires by the end of that identity. The identity
-//!   ends no later than the time that the log records for the share from which it was minted.
+//!   ends no later than the time that the log records for the share from which it was minted or
+//!   extended.
 //! - The token endpoint uses the checks, quotas and signing of `Renew`. No key signs both access
 //!   tokens and another kind of token.
 //! - The ID of an agent that acts for a user has that user's hash, so a verifier needs only the ID

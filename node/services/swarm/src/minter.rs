@@ -1,8 +1,9 @@
-//! `chancery.swarm.v1.Minter`: new identities, renewals, and a minter's revocations.
+//! `chancery.swarm.v1.Minter`: new identities, renewals, extensions, and a minter's revocations.
 //!
 //! The authorization table admits every caller, because the swarm's template says who may mint.
 
 mod exchange;
+mod extend;
 mod user;
 
 use std::collections::BTreeSet;
@@ -40,7 +41,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::rights::{self, Creator, Plan, Server};
 use super::sign::{self, Key};
-use super::{find, revoke, template};
+use super::{find, ownership, revoke, template};
 use crate::SwarmsService;
 use chancery_swarm::{Member, MintCall, ProvedRequest};
 
@@ -97,6 +98,38 @@ impl Principal {
     }
 }
 
+/// What a call does to its identities.
+#[derive(Clone, Copy)]
+enum How {
+    Minted,
+    Renewed,
+    /// With the end that the identity had before, Unix seconds.
+    Extended(i64),
+    Exchanged,
+}
+
+impl How {
+    /// Its name in the audit log and in metrics.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Minted => "minted",
+            Self::Renewed => "renewed",
+            Self::Extended(_) => "extended",
+            Self::Exchanged => "exchanged",
+        }
+    }
+
+    /// Whether no node's quota covers the identities until `end` yet. The length of revocations, and the
+    /// list of a locked minter's agents, rely on quotas too.
+    fn needs_quota_until(self, end: i64) -> bool {
+        match self {
+            Self::Minted => true,
+            Self::Extended(earlier) => end > earlier,
+            Self::Renewed | Self::Exchanged => false,
+        }
+    }
+}
+
 /// A call that is approved.
 struct Approved {
     swarm: Arc<Swarm>,
@@ -117,12 +150,19 @@ impl Minter for MinterService {
         let caller = match proof {
             Some(proof) => {
                 let hash = request_hash(MINT_METHOD, &asked.encode_to_vec());
-                self.agent(&proof, hash, &asked.kinds).await?.0
+                let (parent, _) = self.agent(&proof, hash, &asked.kinds).await?;
+                Principal::Agent(Box::new(parent))
             }
             None => self.minter(&request)?,
         };
         let actor = caller.actor(&request)?;
-        let token = self.user_token(&caller, &actor, asked).await?;
+        let token = match asked.subject_token.as_str() {
+            "" => None,
+            token => Some(
+                self.user_token(&caller, &actor, &asked.swarm, token)
+                    .await?,
+            ),
+        };
         let creator = match &caller {
             Principal::Agent(parent) => Creator::Parent(parent),
             minter => Creator::Minter(minter.name(), token.as_ref()),
@@ -149,7 +189,7 @@ impl Minter for MinterService {
             &caller,
             approved,
             identities,
-            "minted",
+            How::Minted,
             deadline(&request)?,
         )
         .await
@@ -165,8 +205,8 @@ impl Minter for MinterService {
         let (caller, confirmation) = match proof {
             Some(proof) => {
                 let hash = request_hash(RENEW_METHOD, &asked.encode_to_vec());
-                let (caller, confirmation) = self.agent(&proof, hash, &asked.kinds).await?;
-                (caller, Some(confirmation))
+                let (member, confirmation) = self.agent(&proof, hash, &asked.kinds).await?;
+                (Principal::Agent(Box::new(member)), Some(confirmation))
             }
             None => (self.minter(&request)?, None),
         };
@@ -181,23 +221,53 @@ impl Minter for MinterService {
             .approve(&caller, &actor, &member.membership.name, plan)
             .await?;
 
-        let kinds = &approved.plan.credentials.kinds;
-        let key = match asked.public_key.as_slice() {
-            [] => Key::of(&confirmation, kinds),
-            der => Key::parse(der, kinds)
-                .map_err(|why| Status::invalid_argument(format!("public_key: {why}")))?,
-        };
+        let key = renewed_key(&approved, asked, &confirmation)?;
         let identities = vec![(member.id.clone(), key)];
         self.issue(
             signing,
             &caller,
             approved,
             identities,
-            "renewed",
+            How::Renewed,
             deadline(&request)?,
         )
         .await
         .map(Response::new)
+    }
+
+    async fn extend(
+        &self,
+        request: Request<api::ExtendRequest>,
+    ) -> Result<Response<api::MintResponse>, Status> {
+        permit(&request)?;
+        self.extend_agent(request).await.map(Response::new)
+    }
+
+    async fn get_template(
+        &self,
+        request: Request<api::GetSwarmRequest>,
+    ) -> Result<Response<api::Template>, Status> {
+        permit(&request)?;
+        let caller = self.minter(&request)?;
+        let actor = caller.actor(&request)?;
+        let swarm = self.swarm_of(&caller, &actor, &request.get_ref().name);
+        let swarm = swarm.await?;
+        Ok(Response::new(api::Template {
+            minters: Vec::new(),
+            ..template::message(&swarm)
+        }))
+    }
+
+    async fn list_identities(
+        &self,
+        request: Request<api::ListIdentitiesRequest>,
+    ) -> Result<Response<api::ListIdentitiesResponse>, Status> {
+        permit(&request)?;
+        let (caller, asked) = (self.minter(&request)?, request.get_ref());
+        let actor = caller.actor(&request)?;
+        let swarm = self.swarm_of(&caller, &actor, &asked.swarm).await?;
+        let page = ownership::list(&self.templates, &swarm, caller.name(), asked.clone());
+        page.await.map(Response::new)
     }
 
     async fn revoke(
@@ -232,14 +302,13 @@ impl MinterService {
         proof: &api::Proof,
         hash: String,
         kinds: &[i32],
-    ) -> Result<(Principal, Confirmation), Status> {
+    ) -> Result<(Member, Confirmation), Status> {
         let Self { swarms, issuer, .. } = self;
         let request = ProvedRequest { hash, kinds };
-        let (member, key) = swarms
+        swarms
             .proofs
             .check(issuer.trust_domain(), proof, &request)
-            .await?;
-        Ok((Principal::Agent(Box::new(member)), key))
+            .await
     }
 
     /// The caller that the connection authenticates.
@@ -264,6 +333,20 @@ impl MinterService {
                 "the caller sent neither an X.509-SVID nor a WIT-SVID with a proof token",
             )),
         }
+    }
+
+    /// The swarm of this name, if the caller is one of its minters.
+    async fn swarm_of(
+        &self,
+        caller: &Principal,
+        actor: &Actor,
+        swarm: &str,
+    ) -> Result<Arc<Swarm>, Status> {
+        self.decide(actor, swarm, |directory, swarm| {
+            self.check_caller(directory, swarm, caller)?;
+            Ok(Arc::clone(swarm))
+        })
+        .await
     }
 
     /// Makes a plan, and checks that the caller may have it.
@@ -399,14 +482,15 @@ impl MinterService {
         caller: &Principal,
         Approved { swarm, plan, now }: Approved,
         identities: Vec<(SpiffeId, Key)>,
-        how: &'static str,
+        how: How,
         deadline: CallDeadline,
     ) -> Result<api::MintResponse, Status> {
-        let are_new = how == "minted";
         let (count, end) = (identities.len() as u32, plan.membership.end);
+        let needs_quota = how.needs_quota_until(end);
+        let how = how.name();
         let demand = Demand {
             permits: count,
-            identities: if are_new { count } else { 0 },
+            identities: if needs_quota { count } else { 0 },
             end,
         };
         self.queues
@@ -431,12 +515,12 @@ impl MinterService {
 
         chancery_telemetry::swarm_identities(&swarm.name, how, count.into());
         let user = plan.user.map(|user| user.sub).unwrap_or_default();
-        if are_new {
+        if needs_quota {
             let call = MintCall {
                 instance: swarm.instance,
                 minter: plan.membership.minter,
                 user: user.clone(),
-                minted_at: now,
+                minted_at: plan.membership.extension.map_or(now, |e| e.minted_at),
                 end,
             };
             let ids: Vec<_> = signed.iter().map(|signed| signed.id.clone()).collect();
@@ -451,6 +535,20 @@ impl MinterService {
             resources: plan.membership.resources,
             user,
         })
+    }
+}
+
+/// The key of an agent's next credentials.
+fn renewed_key(
+    approved: &Approved,
+    request: &api::RenewRequest,
+    current: &Confirmation,
+) -> Result<Key, Status> {
+    let kinds = &approved.plan.credentials.kinds;
+    match request.public_key.as_slice() {
+        [] => Ok(Key::of(current, kinds)),
+        der => Key::parse(der, kinds)
+            .map_err(|why| Status::invalid_argument(format!("public_key: {why}"))),
     }
 }
 

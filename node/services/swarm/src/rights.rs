@@ -5,7 +5,9 @@
 mod credentials;
 
 use chancery_api::chancery::swarm::v1 as api;
-use chancery_identity::swarm::{Lineage, Membership, TASK_CHARS_MAX, User, is_task, is_within};
+use chancery_identity::swarm::{
+    Extension, Lineage, Membership, TASK_CHARS_MAX, User, is_task, is_within,
+};
 use chancery_oauth::{Grant, Refusal, TokenRequest, find_resource};
 use chancery_raft_store::model::{AuthorityKind, Swarm};
 use chancery_sign_in::UserToken;
@@ -68,6 +70,11 @@ pub(super) fn mint(
     let most = plan.membership;
     plan.membership = Membership {
         end: now + at_most(request.lifetime, most.end - now),
+        extension: most.extension.map(|most| Extension {
+            minted_at: now,
+            end: now + at_most(request.lifetime, most.end - now),
+            ttl: at_most(request.ttl, most.ttl),
+        }),
         depth: match request.depth {
             0 => most.depth,
             depth if depth <= most.depth => depth,
@@ -118,6 +125,55 @@ pub(super) fn renew(
     };
     Ok(Plan {
         credentials: credentials(swarm, &plan.membership, &asked, server)?,
+        ..plan
+    })
+}
+
+/// The plan for new credentials of an agent whose minter has a fresh token of its user.
+pub(super) fn extend(
+    swarm: &Swarm,
+    member: &Member,
+    minter: &str,
+    token: &UserToken,
+    request: &api::RenewRequest,
+    server: Server<'_>,
+) -> Result<Plan, Status> {
+    let denied = |text: &str| Err(Status::permission_denied(text));
+    if member.membership.minter != minter {
+        return denied("the agent belongs to another minter; only its own minter can extend it");
+    }
+    let mut plan = of_member(swarm, member, server.now)?;
+    let Some(user) = &member.user else {
+        return denied("the agent acts for no user; renew it without a token");
+    };
+    if (&user.iss, &user.sub) != (&token.user.iss, &token.user.sub) {
+        return denied("the token is not of the user for whom the agent acts; mint a new agent");
+    }
+    let Some(extension) = plan.membership.extension else {
+        return denied(
+            "an older server has minted or renewed the agent, so it cannot be extended; mint a new agent",
+        );
+    };
+    if extension.end <= server.now {
+        return denied("the agent's lifetime has ended");
+    }
+    plan.membership.end = extension.end;
+    limit_to_token(&mut plan.membership, token, server.now)?;
+    let asked = Asked {
+        kinds: &request.kinds,
+        // The TTL of its WIT-SVID has shrunk as the end came near.
+        ttl: at_most(request.ttl, extension.ttl),
+        audience: &request.token_audience,
+        resource: &request.token_resource,
+    };
+    let credentials = credentials(swarm, &plan.membership, &asked, server)?;
+    if !credentials.kinds.contains(&AuthorityKind::Wit) {
+        let text = "kinds: add wit, because only a WIT-SVID carries the agent's new end";
+        return Err(Status::invalid_argument(text));
+    }
+    Ok(Plan {
+        credentials,
+        user: Some(token.user.clone()),
         ..plan
     })
 }
@@ -184,6 +240,11 @@ fn of_template(swarm: &Swarm, minter: &str, has_user: bool, now: i64) -> Members
             .chain(reserved.iter().filter(|_| has_user))
             .cloned()
             .collect(),
+        extension: has_user.then(|| Extension {
+            minted_at: now,
+            end: now + i64::from(swarm.lifetime),
+            ttl: swarm.ttl.into(),
+        }),
     }
 }
 
@@ -257,6 +318,10 @@ fn of_member(swarm: &Swarm, member: &Member, now: i64) -> Result<Plan, Status> {
             audiences: both(&own.audiences, &most.audiences),
             resources: both(&own.resources, &most.resources),
             scopes: both(&own.scopes, &most.scopes),
+            extension: own.extension.map(|own| Extension {
+                end: own.end.min(own.minted_at + i64::from(swarm.lifetime)),
+                ..own
+            }),
             ..most
         },
         user: member.user.clone(),

@@ -98,7 +98,7 @@ impl Signed {
 }
 
 /// Signs the credentials of all identities, in the order of the signing queue. `how` is `minted`,
-/// `renewed` or `exchanged`, and `now` is the time of the plan.
+/// `renewed`, `extended` or `exchanged`, and `now` is the time of the plan.
 pub(super) async fn all(
     service: &MinterService,
     signing: &Signing<'_>,

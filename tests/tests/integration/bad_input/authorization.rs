@@ -282,6 +282,20 @@ async fn swarm_of_other_minter_is_refused(node: &Running, channel: Channel) -> a
         task: task.clone(),
         ..Default::default()
     };
+    let get = swarm_api::GetSwarmRequest {
+        name: swarm.clone(),
+    };
+    let list = swarm_api::ListIdentitiesRequest {
+        swarm: swarm.clone(),
+        ..Default::default()
+    };
+    let extend = swarm_api::ExtendRequest {
+        renewal: Some(swarm_api::RenewRequest {
+            proof: Some(swarm_api::Proof::default()),
+            ..Default::default()
+        }),
+        subject_token: "a.b.c".to_owned(),
+    };
     let revoke = swarm_api::RevokeRequest {
         swarm,
         task,
@@ -291,12 +305,16 @@ async fn swarm_of_other_minter_is_refused(node: &Running, channel: Channel) -> a
     let refusals = [
         caller.mint(mint).await.err(),
         caller.revoke(revoke).await.err(),
+        caller.get_template(get).await.err(),
+        caller.list_identities(list).await.err(),
         caller.renew(swarm_api::RenewRequest::default()).await.err(),
+        caller.extend(extend).await.err(),
     ];
     let denied = Code::PermissionDenied;
+    let unproved = Code::Unauthenticated;
     assert_eq!(
         refusals.map(|status| status.map(|status| status.code())),
-        [denied, denied, Code::Unauthenticated].map(Some)
+        [denied, denied, denied, denied, unproved, unproved].map(Some)
     );
     Ok(())
 }
@@ -517,7 +535,14 @@ async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()
 
     // proved: a minter that the template names, or the agent of a WIT-SVID and its proof.
     swarm_of_other_minter_is_refused(&node, channel).await?;
-    for method in ["Mint", "Renew", "Revoke"] {
+    for method in [
+        "Extend",
+        "GetTemplate",
+        "ListIdentities",
+        "Mint",
+        "Renew",
+        "Revoke",
+    ] {
         is(format!("/chancery.swarm.v1.Minter/{method}"));
     }
 

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use super::*;
 
 impl Agent {
-    fn bound_proof(
+    pub(super) fn bound_proof(
         &self,
         method: &str,
         request: &impl Message,

@@ -103,12 +103,13 @@ impl Identities {
         Ok(())
     }
 
-    /// Adds an identity. If it is known already, only a missing time of minting is added.
+    /// Adds an identity. If it is known already, only a missing time of minting or a later end is added.
     pub(super) fn add(&mut self, member: Member) -> Result<(), CliError> {
         if let Some(known) = self.by_id.get_mut(&member.identity.spiffe_id) {
             if known.identity.minted_at == 0 {
                 known.identity.minted_at = member.identity.minted_at;
             }
+            known.identity.ends_at = known.identity.ends_at.max(member.identity.ends_at);
             return Ok(());
         }
         check_room(self.by_id.len(), "live identities; use -task")?;

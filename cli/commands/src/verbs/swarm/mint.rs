@@ -19,7 +19,9 @@ use zeroize::Zeroizing;
 
 use super::folder::{self, Agent, Credentials};
 use super::retry::Retry;
-use super::{Kind, Name, client, get_swarm, pretty, scopes, seconds, template_of, values};
+use super::{
+    Kind, Name, as_minter, client, get_swarm, pretty, scopes, seconds, template_of, values,
+};
 
 /// Most identities of one command. They are kept in memory until all are minted.
 const COUNT_MAX: i64 = 100_000;
@@ -35,6 +37,7 @@ const COUNT_MAX: i64 = 100_000;
     chancery swarm mint assistant -task report -kind wit,access -userTokenFile token -write agents\n\n\
     -write creates a folder for each identity, named by the last segment of its SPIFFE ID, with the files id, key.pem \
     (x509, wit), svid.pem and bundle.pem (x509), wit and key.jwk (wit), jwt, wag and access_token.\n\n\
+    A minter of the swarm needs no role: it calls with its own SVID, by -server and -workloadSocket.\n\n\
     The identities get all rights of the template and their parent, unless flags narrow them; \"\" means none."
 )]
 pub(crate) struct Mint {
@@ -105,10 +108,10 @@ pub(super) struct Minted {
     bundle_pem: String,
     /// The user for whom they act.
     #[serde(skip_serializing_if = "String::is_empty")]
-    user: String,
+    pub(super) user: String,
     /// Their scopes; only with a user, whose token may have narrowed them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    scopes: Vec<String>,
+    pub(super) scopes: Vec<String>,
 }
 
 /// What all calls of one command share.
@@ -134,9 +137,7 @@ impl Mint {
             .as_deref()
             .map(|path| folder::user_token(path, session))
             .transpose()?;
-        let mut swarms = client(session).await?;
-        let swarm = get_swarm(session, &mut swarms, &self.name).await?;
-        let template = template_of(&swarm)?;
+        let template = &self.template(session).await?;
         // An older server would ignore the token, and mint identities with all rights.
         if user_token.is_some() && template.users.is_none() {
             return Err(CliError::Message(format!(
@@ -186,6 +187,19 @@ impl Mint {
             doing: format!("minted only {} of {count}", minted.identities.len()),
             source: Box::new(error),
         })
+    }
+
+    async fn template(&self, session: &mut Session<'_, '_>) -> Result<Template, CliError> {
+        // With a parent's proof, the caller need not be a minter.
+        let roles = as_minter::roles(session).await?;
+        if roles.is_some_and(|roles| roles.is_empty() || self.parent.is_none())
+            && let Some(template) = as_minter::template(session, &self.name).await?
+        {
+            return Ok(template);
+        }
+        let mut swarms = client(session).await?;
+        let swarm = get_swarm(session, &mut swarms, &self.name).await?;
+        template_of(&swarm).cloned()
     }
 
     /// The kinds of `-kind`, or the default.
@@ -294,7 +308,7 @@ pub(super) async fn minter(session: &Session<'_, '_>) -> Result<MinterClient<Cha
 }
 
 impl Minted {
-    /// `did` is `Minted` or `Renewed`.
+    /// `did` is `Minted`, `Renewed` or `Extended`.
     pub(super) fn print(&self, did: &str, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let now = session.now_unix_s();
         session.print_struct(self, || self.pretty(did, now))

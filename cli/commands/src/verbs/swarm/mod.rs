@@ -1,5 +1,6 @@
 //! `swarm`: templates for many short-lived identities, and the identities themselves.
 
+mod as_minter;
 mod audit_log;
 mod drawing;
 mod folder;

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use chancery_admin_client::channel::Channel;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::session::{Common, Session, request};
-use chancery_api::chancery::swarm::v1::RenewRequest;
 use chancery_api::chancery::swarm::v1::minter_client::MinterClient;
+use chancery_api::chancery::swarm::v1::{ExtendRequest, MintResponse, RenewRequest};
 use chancery_identity::swarm::RENEW_METHOD;
 use clap::Args;
 
@@ -19,8 +19,10 @@ use super::{Kind, pretty, seconds};
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery swarm renew agents/*\n  \
-    chancery swarm renew agents/SEGMENT -tokenAudience https://as.example\n\n\
-    An identity needs a WIT-SVID that has not expired, and can be renewed until its lifetime ends.")]
+    chancery swarm renew agents/SEGMENT -tokenAudience https://as.example\n  \
+    chancery swarm renew agents/* -userTokenFile token\n\n\
+    An identity needs a WIT-SVID that has not expired, and can be renewed until its lifetime ends. One that acts for a \
+    user ends with the user's token, unless its minter passes a fresh one.")]
 pub(crate) struct Renew {
     /// Folder of one identity
     #[arg(value_name = "DIR", required = true)]
@@ -34,6 +36,10 @@ pub(crate) struct Renew {
     /// Resource of the access token; by default its current one
     #[arg(long = "tokenResource", value_name = "URL")]
     token_resource: Option<String>,
+    /// File with a fresh access token of their user, which extends them; - reads standard input. They keep only the
+    /// scopes that it has too
+    #[arg(long = "userTokenFile", value_name = "FILE")]
+    user_token_file: Option<String>,
     #[command(flatten)]
     retry: Retry,
     #[command(flatten)]
@@ -42,11 +48,20 @@ pub(crate) struct Renew {
 
 impl Renew {
     pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        let user_token = self
+            .user_token_file
+            .as_deref()
+            .map(|path| folder::user_token(path, session))
+            .transpose()?;
+        let user_token = user_token.as_ref().map(|token| token.as_str());
         let mut client = minter(session).await?;
         let mut renewed = Minted::default();
         for folder in &self.folders {
-            let error = match self.renew(session, &mut client, folder).await {
-                Ok(credentials) => {
+            let error = match self.renew(session, &mut client, folder, user_token).await {
+                Ok((credentials, response)) => {
+                    if user_token.is_some() && self.folders.len() == 1 {
+                        (renewed.user, renewed.scopes) = (response.user, response.scopes);
+                    }
                     renewed.identities.push(credentials);
                     continue;
                 }
@@ -67,7 +82,7 @@ impl Renew {
             }
         }
         if !renewed.identities.is_empty() {
-            renewed.print("Renewed", session)?;
+            renewed.print(user_token.map_or("Renewed", |_| "Extended"), session)?;
         }
         match self.folders.len() - renewed.identities.len() {
             0 => Ok(()),
@@ -78,12 +93,14 @@ impl Renew {
         }
     }
 
+    /// Also returns the rest of the response.
     async fn renew(
         &self,
         session: &mut Session<'_, '_>,
         client: &mut MinterClient<Channel>,
         folder: &Path,
-    ) -> Result<Credentials, CliError> {
+        user_token: Option<&str>,
+    ) -> Result<(Credentials, MintResponse), CliError> {
         let agent = Agent::read(folder)?;
         let kinds = agent.kinds();
         let bundle_pem = folder::bundle_pem(session, &kinds).await?;
@@ -105,9 +122,19 @@ impl Renew {
             request.proof = Some(agent.proof(RENEW_METHOD, &request)?);
             Ok(request)
         };
-        let send = async |message| client.renew(request(message)).await;
+        let send = async |message: RenewRequest| match user_token {
+            None => client.renew(request(message)).await,
+            Some(token) => {
+                let extension = ExtendRequest {
+                    renewal: Some(message),
+                    subject_token: token.to_owned(),
+                };
+                client.extend(request(extension)).await
+            }
+        };
         let mut renewed = self.retry.call(session, message, send).await?;
         let identity = renewed.identities.pop().ok_or_else(CliError::no_result)?;
-        Credentials::new(identity, None)?.replace_in(folder, &bundle_pem)
+        let credentials = Credentials::new(identity, None)?.replace_in(folder, &bundle_pem)?;
+        Ok((credentials, renewed))
     }
 }

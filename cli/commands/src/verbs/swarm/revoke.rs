@@ -12,11 +12,12 @@ use chancery_api::chancery::swarm::v1::{
     RevokeResponse,
 };
 use chancery_base::printable;
-use chancery_identity::swarm::is_within;
+use chancery_identity::swarm::{ancestors, is_within};
 use clap::{ArgGroup, Args};
 
 use super::identities::Identities;
-use super::{Name, client, get_swarm, pretty, template_of};
+use super::mint::minter;
+use super::{Name, as_minter, client, get_swarm, pretty, template_of};
 
 /// `swarm revoke`.
 #[derive(Debug, Args)]
@@ -29,7 +30,8 @@ use super::{Name, client, get_swarm, pretty, template_of};
     chancery swarm revoke -user alice\n  \
     chancery swarm revoke research -all -yes\n\n\
     When the command returns, no server mints or renews for these identities. A verifier that checks only signatures \
-    accepts their credentials until they expire. `swarm unrevoke` withdraws a revocation."
+    accepts their credentials until they expire. `swarm unrevoke` withdraws a revocation.\n\n\
+    A minter of the swarm needs no role to revoke its own AI agents: it calls with its own SVID, by -server and -workloadSocket."
 )]
 pub(crate) struct Revoke {
     #[command(flatten)]
@@ -81,6 +83,11 @@ pub(crate) struct Delete {
 
 impl Revoke {
     pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        let roles = as_minter::roles(session).await?;
+        let only_reads = |role: &String| matches!(role.as_str(), "viewer" | "auditor");
+        if !self.all && roles.is_some_and(|roles| roles.iter().all(only_reads)) {
+            return self.revoke_as_minter(session).await;
+        }
         if self.all && !self.yes {
             return dry_run(session, &self.name, "revoke", "stop the swarm").await;
         }
@@ -120,6 +127,57 @@ impl Revoke {
         }
     }
 
+    async fn revoke_as_minter(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        if self.name.get().is_empty() {
+            return Err(CliError::Flags(
+                "a minter can revoke a user only in its own swarm; give the swarm's name",
+            ));
+        }
+        let mut agent = self.agent.clone().unwrap_or_default();
+        if !agent.is_empty() && !agent.contains('/') {
+            let named = |live: &LiveIdentity| {
+                let mut ids = ancestors(&live.spiffe_id);
+                let id = ids.find(|id| id.rsplit('/').next() == Some(agent.as_str()));
+                id.map(str::to_owned)
+            };
+            let found = as_minter::find(session, &self.name, "", named).await?;
+            agent = found.ok_or_else(|| not_listed(&agent))?;
+        }
+        let message = RevokeRequest {
+            swarm: self.name.get(),
+            task: self.task.clone().unwrap_or_default(),
+            agent,
+            user: self.user.clone().unwrap_or_default(),
+            all: false,
+            reason: self.reason.clone().unwrap_or_default(),
+        };
+        let mut client = minter(session).await?;
+        let revoked = session
+            .call(client.revoke(request(message.clone())))
+            .await?;
+        match &self.user {
+            Some(user) => print_user(session, &revoked, user, &message.swarm)?,
+            None => print(session, &revoked, "")?,
+        }
+        if self.unknown || !revoked.unreachable_nodes.is_empty() {
+            return Ok(());
+        }
+        let is_revoked = |live: &LiveIdentity| {
+            let is_named = (message.agent.is_empty() || is_within(&live.spiffe_id, &message.agent))
+                && (message.user.is_empty() || live.user == message.user);
+            is_named.then_some(())
+        };
+        match as_minter::find(session, &self.name, &message.task, is_revoked).await {
+            Ok(None) => Err(CliError::Message(
+                "no node lists such a live identity of this minter, so this may have stopped nobody. It is revoked all \
+                 the same. Check the name; a restarted node lists none from before. If the name is right, add -unknown"
+                    .to_owned(),
+            )),
+            // The revocation has succeeded, even if this call fails.
+            _ => Ok(()),
+        }
+    }
+
     /// Continues after a failure, so that one swarm does not keep the user's agents alive in the others.
     async fn revoke_user(&self, session: &mut Session<'_, '_>, user: &str) -> Result<(), CliError> {
         let mut client = client(session).await?;
@@ -153,16 +211,7 @@ impl Revoke {
                     continue;
                 }
             };
-            let until = pretty::moment(
-                revoked.revocation.as_ref().map_or(0, |r| r.until),
-                session.now_unix_s(),
-            );
-            let done = format!(
-                "Revoked all agents of user {} in swarm {} until {until}.\n",
-                printable(user),
-                printable(&swarm)
-            );
-            print_as(session, &revoked, done)?;
+            print_user(session, &revoked, user, &swarm)?;
             match lists(session, swarm.clone(), is_users).await {
                 true => is_listed = true,
                 false => missed.push(swarm),
@@ -296,11 +345,14 @@ pub(super) async fn agent_id(
     }
     let mut identities = Identities::default();
     identities.add_listed(session, name, None).await?;
-    identities.find(agent).map(str::to_owned).ok_or_else(|| {
-        CliError::Message(format!(
-            "no node lists an agent {agent:?}; give its whole SPIFFE ID"
-        ))
-    })
+    let found = identities.find(agent).map(str::to_owned);
+    found.ok_or_else(|| not_listed(agent))
+}
+
+fn not_listed(segment: &str) -> CliError {
+    CliError::Message(format!(
+        "no node lists an agent {segment:?}; give its whole SPIFFE ID"
+    ))
 }
 
 /// Prints what `-yes` would do: `verb` all identities, and `then`.
@@ -341,6 +393,24 @@ fn print(
         None => done.to_owned(),
     };
     print_as(session, revoked, text)
+}
+
+fn print_user(
+    session: &mut Session<'_, '_>,
+    revoked: &RevokeResponse,
+    user: &str,
+    swarm: &str,
+) -> Result<(), CliError> {
+    let until = pretty::moment(
+        revoked.revocation.as_ref().map_or(0, |r| r.until),
+        session.now_unix_s(),
+    );
+    let done = format!(
+        "Revoked all agents of user {} in swarm {} until {until}.\n",
+        printable(user),
+        printable(swarm)
+    );
+    print_as(session, revoked, done)
 }
 
 fn print_as(

@@ -8,7 +8,7 @@ use chancery_oauth::{AccessToken, Exchange, Grant, Refusal, TokenRequest};
 use chancery_raft_store::Actor;
 use chancery_raft_store::model::Swarm;
 
-use super::{Key, MinterService, Principal, Server, rights};
+use super::{How, Key, MinterService, Principal, Server, rights};
 
 /// Longest wait in the signing queue.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -45,7 +45,7 @@ impl Exchange for MinterService {
                 &caller,
                 approved,
                 identities,
-                "exchanged",
+                How::Exchanged,
                 deadline,
             )
             .await?;

@@ -1,6 +1,5 @@
-//! The user's token in a call of `Mint`.
+//! The user's token in a call of `Mint` or `Extend`.
 
-use chancery_api::chancery::swarm::v1 as api;
 use chancery_raft_store::model::LockKind;
 use chancery_raft_store::{Actor, Directory};
 use chancery_sign_in::{UserToken, VerifyError, Wanted};
@@ -9,18 +8,16 @@ use tonic::Status;
 use super::{MinterService, Principal};
 
 impl MinterService {
-    /// Verifies the request's `subject_token`, if it has one.
+    /// Verifies a `subject_token` for the swarm of this name.
     pub(super) async fn user_token(
         &self,
         caller: &Principal,
         actor: &Actor,
-        request: &api::MintRequest,
-    ) -> Result<Option<UserToken>, Status> {
-        if request.subject_token.is_empty() {
-            return Ok(None);
-        }
+        swarm: &str,
+        subject_token: &str,
+    ) -> Result<UserToken, Status> {
         // Only minters make this node call the provider.
-        let users = self.decide(actor, &request.swarm, |directory, swarm| {
+        let users = self.decide(actor, swarm, |directory, swarm| {
             self.check_caller(directory, swarm, caller)?;
             match (caller, &swarm.users) {
                 (Principal::Agent(_), _) => Err(Status::permission_denied(
@@ -48,24 +45,24 @@ impl MinterService {
         match self
             .swarms
             .user_tokens
-            .verify(&wanted, &request.subject_token, now)
+            .verify(&wanted, subject_token, now)
             .await
         {
             Ok(token) => {
-                self.decide(actor, &request.swarm, |directory, swarm| {
+                self.decide(actor, swarm, |directory, swarm| {
                     self.check_not_locked(directory, &wanted, &token.user.sub)?;
                     let path = format!("{}/{}", swarm.prefix, swarm.user_segment(&token.user.sub));
                     match directory.swarms().quota(&swarm.name) {
                         Some(quota) if quota.refuses_token(&path, token.issued_at) => Err(Status::permission_denied(
                             "the user's token is revoked: it was issued before a revocation of the user",
                         )),
-                        _ => Ok(Some(token.clone())),
+                        _ => Ok(token.clone()),
                     }
                 }).await
             }
             Err(VerifyError::Refused(why)) => {
                 let text = format!("the user's token is refused: {why}");
-                self.audit.swarm_denied(actor, &request.swarm, &text);
+                self.audit.swarm_denied(actor, swarm, &text);
                 Err(Status::unauthenticated(text))
             }
             Err(error) => Err(Status::unavailable(error.to_string())),

@@ -319,3 +319,86 @@ fn mint_own_issuer_is_audience_of_wags_but_not_of_jwt_svids() {
         "the template has no access tokens"
     );
 }
+
+fn renewal() -> api::RenewRequest {
+    api::RenewRequest {
+        kinds: vec![api::Kind::Wit.into()],
+        ..api::RenewRequest::default()
+    }
+}
+
+/// An agent of the minter `m` whose user's token has the scopes `a b` and lasts 20 s.
+fn agent_of_user(request: &api::MintRequest) -> Member {
+    let token = token(names("a b"), NOW + 20);
+    let creator = Creator::Minter("m", Some(&token));
+    member(&mint(&swarm_with_users(), creator, request, at(NOW)).unwrap())
+}
+
+proptest! {
+    #[test]
+    fn extend_any_chain_stays_within_first_mint_and_latest_token(
+        lifetime in 0..900_u32,
+        ttl in 0..90_u32,
+        is_child: bool,
+        steps in proptest::collection::vec(
+            (proptest::sample::subsequence(names("a b c"), 1..=3), 1..900_i64, 0..200_i64, any::<bool>()),
+            1..12,
+        ),
+    ) {
+        let (swarm, mut now) = (swarm_with_users(), NOW);
+        let mut agent = agent_of_user(&api::MintRequest { lifetime, ttl, ..request() });
+        if is_child {
+            agent = member(&mint(&swarm, Creator::Parent(&agent), &request(), at(now)).unwrap());
+        }
+        let last = NOW + at_most(lifetime, 600);
+        for (scopes, seconds, later, renews_first) in steps {
+            now += later.min(agent.membership.end - now - 1);
+            if renews_first {
+                let plan = renew(&swarm, &agent, &renewal(), at(now)).unwrap();
+                prop_assert_eq!(plan.membership.end, agent.membership.end);
+                (agent.membership, agent.ttl) = (plan.membership, plan.credentials.ttl);
+            }
+            let token = token(scopes, now + seconds);
+            let mut kept = agent.membership.scopes.clone();
+            kept.retain(|scope| token.scopes.contains(scope));
+            let extended = extend(&swarm, &agent, "m", &token, &renewal(), at(now));
+            prop_assert_eq!(extended.is_err(), kept.is_empty());
+            let Ok(plan) = extended else { continue };
+            let end = last.min(token.expires_at);
+            let expected = Membership { end, scopes: kept, ..agent.membership.clone() };
+            prop_assert_eq!(&plan.membership, &expected);
+            prop_assert_eq!(plan.credentials.ttl, at_most(ttl, 60).min(end - now));
+            (agent.membership, agent.ttl) = (plan.membership, plan.credentials.ttl);
+        }
+    }
+}
+
+#[test]
+fn extend_other_minter_user_or_ended_agent_is_denied() {
+    let (swarm, agent) = (swarm_with_users(), agent_of_user(&request()));
+    let fresh = token(names("a"), NOW + 300);
+    let check = |swarm: &Swarm, agent: &Member, minter: &str, token: &UserToken, now, why: &str| {
+        let error = extend(swarm, agent, minter, token, &renewal(), at(now)).unwrap_err();
+        assert_eq!(error.code(), Code::PermissionDenied, "{error}");
+        assert!(error.message().contains(why), "{error}");
+    };
+    check(&swarm, &agent, "other", &fresh, NOW, "another minter");
+    check(&swarm, &agent, "m", &fresh, NOW + 20, "has ended");
+    let mut other = fresh.clone();
+    other.user.sub = "bob".into();
+    check(&swarm, &agent, "m", &other, NOW, "not of the user");
+    let mut other = fresh.clone();
+    other.user.iss = "https://other.test".into();
+    check(&swarm, &agent, "m", &other, NOW, "not of the user");
+
+    let alone = member(&mint(&swarm, Creator::Minter("m", None), &request(), at(NOW)).unwrap());
+    check(&swarm, &alone, "m", &fresh, NOW, "no user");
+    let mut older = agent.clone();
+    older.membership.extension = None;
+    check(&swarm, &older, "m", &fresh, NOW, "older server");
+    let shortened = Swarm {
+        lifetime: 10,
+        ..swarm.clone()
+    };
+    check(&shortened, &agent, "m", &fresh, NOW + 10, "has ended");
+}
