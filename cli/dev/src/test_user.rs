@@ -1,11 +1,11 @@
 //! The user alice, and an identity provider for her. Nodes verify her token as they verify that of any
 //! provider, so the server has no code for test users.
 //!
-//! The provider serves only its public key. The private key signs one token and is not stored, and
+//! The provider serves only its public key. The private key is only in memory, and
 //! the token is in the private folder, so other users of this machine cannot act as alice.
 
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -25,8 +25,9 @@ use crate::issuer::accept;
 use crate::ports::address;
 
 const AUDIENCE: &str = "chancery-dev";
-/// The token is useless after this run, so it need not expire during it.
-const TOKEN_SECONDS: i64 = 365 * 24 * 3_600;
+/// As at most providers, so that a program that never extends its AI agents fails on the laptop too.
+const TOKEN_SECONDS: i64 = 300;
+const REPLACE_EVERY: Duration = Duration::from_secs(10);
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 
 /// The swarm that `examples/python/hello.py` uses.
@@ -52,14 +53,16 @@ pub(crate) fn token_file(setup: &Setup) -> PathBuf {
     setup.folders.run().join("alice.token")
 }
 
-/// Writes the token, and listens on the provider's port. The result serves until it is dropped.
+/// Writes the token, and listens on the provider's port. The result serves, and keeps the token
+/// fresh, until it is dropped.
 pub(crate) async fn bind(
     setup: &Setup,
     root: &Cluster,
 ) -> anyhow::Result<impl Future<Output = Infallible> + use<>> {
     let url = url(root);
     let key = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING)?;
-    write(&token_file(setup), &token(&key, &url)?)?;
+    let file = token_file(setup);
+    write(&file, &token(&key, &url)?)?;
     // An uncompressed point: the byte 4, then both coordinates.
     let (x, y) = key.public_key().as_ref()[1..].split_at(32);
     // Readers ignore unknown fields, so one page is both the discovery document and the key set.
@@ -72,13 +75,27 @@ pub(crate) async fn bind(
     let listener = TcpListener::bind(own)
         .await
         .with_context(|| format!("cannot listen on {own}"))?;
-    Ok(accept(listener, move |client| {
+    let serving = accept(listener, move |client| {
         let page = page.to_string();
         let served = serve_once(client, REQUEST_LIMIT, move |_| {
             std::future::ready(http::Response::new(page.clone().into()))
         });
         tokio::time::timeout(REQUEST_LIMIT, served)
-    }))
+    });
+    Ok(async move {
+        tokio::select! {
+            never = serving => never,
+            never = replace_tokens(&key, &url, &file) => never,
+        }
+    })
+}
+
+async fn replace_tokens(key: &EcdsaKeyPair, issuer: &str, file: &Path) -> Infallible {
+    loop {
+        tokio::time::sleep(REPLACE_EVERY).await;
+        // After a failure, the last token is valid for many more attempts.
+        let _ = token(key, issuer).and_then(|token| write(file, &token));
+    }
 }
 
 fn url(root: &Cluster) -> String {
