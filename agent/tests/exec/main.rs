@@ -194,12 +194,12 @@ async fn exec_without_the_requested_identity_does_not_start_the_command() -> any
     let text = output_text(&output);
     ensure!(output.status.code() == Some(1), "{text}");
     ensure!(
-        text.contains("none of 1 identities") && !text.contains("started"),
+        text.contains(r#"the hint "another"; it has spiffe://"#) && !text.contains("started"),
         "{text}"
     );
 
     let mut waiting = host.start(&["-hint", "another"], "echo started")?;
-    waiting.says("none of 1 identities")?;
+    waiting.says("it has spiffe://")?;
     waiting.signal(rustix::process::Signal::TERM)?;
     ensure!(waiting.exit_code()? == 143);
     ensure!(waiting.stdout.next()?.is_none(), "it started");

@@ -94,9 +94,6 @@ pub enum ClientError {
     /// The stream ended without a message.
     #[error("the agent ended the stream")]
     Ended,
-    /// No identity matches the request.
-    #[error("none of {0} identities has the requested SPIFFE ID and hint")]
-    NotAmongThem(usize),
     /// A certificate in the response is invalid.
     #[error("\"{id}\": {what} cannot be read")]
     Unreadable {

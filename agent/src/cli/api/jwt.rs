@@ -2,7 +2,7 @@
 
 use anyhow::{bail, ensure};
 use chancery_api::workload::{Jwtsvid, JwtsvidRequest, ValidateJwtsvidRequest};
-use chancery_client::workload::ClientError;
+use chancery_client::workload::{Client, ClientError};
 use clap::Args;
 use prost_types::value::Kind;
 use serde_json::{Value, json};
@@ -31,9 +31,14 @@ impl Fetch {
         let keys = self.common.within(client.jwt_bundles()).await?.bundles;
         let request = JwtsvidRequest {
             audience: self.audience,
-            spiffe_id: self.spiffe_id.unwrap_or_default(),
+            spiffe_id: self.spiffe_id.clone().unwrap_or_default(),
         };
-        let svids = self.common.within(client.jwt_svids(request)).await?.svids;
+        let call = async |client: &mut Client| client.jwt_svids(request).await;
+        let svids = self
+            .common
+            .for_id(&mut client, self.spiffe_id.as_deref(), call)
+            .await?
+            .svids;
         if self.common.is_json() {
             let svid = |svid: &Jwtsvid| json!({"hint": svid.hint, "spiffe_id": svid.spiffe_id, "svid": svid.svid});
             let svids: Vec<_> = svids.iter().map(svid).collect();

@@ -17,7 +17,7 @@ use chancery_client::workload::{Client, ClientError};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::Value;
 
-use crate::cli::socket;
+use crate::cli::{identities, socket};
 
 #[derive(Subcommand)]
 pub(super) enum Api {
@@ -131,6 +131,20 @@ impl Common {
                     "no response from the agent within {timeout:?}; use -timeout to wait longer, or run `chancery-agent healthcheck`"
                 )
             }
+        }
+    }
+
+    /// If the agent refuses a call for `spiffe_id`, the error names the identities that this process has.
+    async fn for_id<T>(
+        &self,
+        client: &mut Client,
+        spiffe_id: Option<&str>,
+        call: impl AsyncFnOnce(&mut Client) -> Result<T, ClientError>,
+    ) -> anyhow::Result<T> {
+        let answer = self.within(call(client)).await;
+        match answer {
+            Ok(answer) => Ok(answer),
+            Err(error) => Err(identities::add_to(error, client, spiffe_id).await),
         }
     }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use chancery_api::workload::{Witsvid, WitsvidRequest};
 use chancery_base::printable;
-use chancery_client::workload::ClientError;
+use chancery_client::workload::{Client, ClientError};
 use clap::Args;
 use serde_json::json;
 
@@ -36,9 +36,14 @@ impl Fetch {
         let keys = self.common.within(client.wit_bundles()).await;
         let keys = keys.map_err(explain_unimplemented)?.bundles;
         let request = WitsvidRequest {
-            spiffe_id: self.spiffe_id.unwrap_or_default(),
+            spiffe_id: self.spiffe_id.clone().unwrap_or_default(),
         };
-        let svids = self.common.within(client.wit_svids(request)).await?.svids;
+        let call = async |client: &mut Client| client.wit_svids(request).await;
+        let svids = self
+            .common
+            .for_id(&mut client, self.spiffe_id.as_deref(), call)
+            .await?
+            .svids;
         let written = self.write.map(|dir| write(&dir, &svids)).transpose()?;
         if self.silent {
             return Ok(());

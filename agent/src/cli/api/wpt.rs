@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use chancery_api::chancery::workload::v1::CreateProofTokenRequest;
 use chancery_base::printable;
+use chancery_client::workload::Client;
 use chancery_identity::wpt::TTL_SECONDS_MAX;
 use clap::Args;
 use serde_json::json;
@@ -41,11 +42,15 @@ impl Fetch {
         let ttl = ttl.filter(|ttl| (1..=TTL_SECONDS_MAX).contains(&i64::from(*ttl)));
         let request = CreateProofTokenRequest {
             audience: self.audience,
-            spiffe_id: self.spiffe_id.unwrap_or_default(),
+            spiffe_id: self.spiffe_id.clone().unwrap_or_default(),
             ttl: ttl.with_context(|| format!("-ttl must be from 1s to {TTL_SECONDS_MAX}s"))?,
         };
         let mut client = self.common.connect().await?;
-        let proof = self.common.within(client.proof_token(request)).await?;
+        let call = async |client: &mut Client| client.proof_token(request).await;
+        let proof = self
+            .common
+            .for_id(&mut client, self.spiffe_id.as_deref(), call)
+            .await?;
         print(&match self.common.is_json() {
             true => json_line(json!({
                 // A string, as all 64-bit integers in protobuf's JSON format.

@@ -5,7 +5,8 @@
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{anyhow, ensure};
-use chancery_client::workload::ClientError;
+
+use crate::cli::identities::not_among;
 
 /// The identity of all files. Clones share what was found first.
 #[derive(Clone)]
@@ -52,7 +53,11 @@ impl Choice {
         ) {
             (Some(found), _) => self.keep(names(found)).map(|()| found),
             (None, Some([id, _])) => Err(withdrawn(id)),
-            (None, None) => Err(ClientError::NotAmongThem(svids.len()).into()),
+            (None, None) => Err(anyhow::Error::msg(not_among(
+                self.spiffe_id(),
+                self.hint.as_deref(),
+                svids.iter().map(names),
+            ))),
         }
     }
 

@@ -15,6 +15,7 @@ use futures::stream::{self, BoxStream, SelectAll};
 use super::choice::Choice;
 use super::formats::{Formats, JwtFile, X509Content};
 use super::{log, show};
+use crate::cli::identities;
 use crate::clock::sleep_unless_clock_steps;
 use crate::files::File;
 use crate::workload::unverified_jwt::UnverifiedJwt;
@@ -217,10 +218,16 @@ impl Context {
             spiffe_id: self.choice.spiffe_id().unwrap_or_default().to_owned(),
         };
         let response = async {
-            Client::connect(&self.socket)
-                .await?
-                .jwt_svids(request)
-                .await
+            let mut client = Client::connect(&self.socket).await?;
+            match client.jwt_svids(request).await {
+                Ok(response) => Ok(response),
+                Err(error) => {
+                    let Failure { error, is_final } = error.into();
+                    let spiffe_id = self.choice.spiffe_id();
+                    let error = identities::add_to(error, &mut client, spiffe_id).await;
+                    Err(Failure { error, is_final })
+                }
+            }
         };
         let response = tokio::time::timeout(FETCH_LIMIT, response).await;
         let response = response.map_err(|_| {
