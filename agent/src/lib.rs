@@ -37,7 +37,8 @@
 //!   They only report back which SVIDs they need.
 //! - The agent checks each SVID against its own entry and bundle, because the state of the node
 //!   that signed it can be newer.
-//! - An agent explains only with its own entries, and only to root and its own user.
+//! - An agent explains only with its own entries. Other users than root and its own learn only about
+//!   their own processes, and the entries that match those.
 //! - Delegates and brokers receive only entries that a server has marked as neither `admin` nor
 //!   `downstream`.
 

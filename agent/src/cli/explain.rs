@@ -17,9 +17,11 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
-sudo chancery-agent explain -pid 4242\n  \
+chancery-agent explain\n  \
+chancery-agent explain -pid 4242\n  \
 sudo chancery-agent explain -pid 4242 -spiffeID spiffe://example.org/web\n\n\
-It needs root or the agent's own user. The agent knows only its own entries; `chancery explain` also finds \
+Every user can ask about their own processes. Root and the agent's own user can ask about all, and also see the entries \
+that nearly match. The agent knows only its own entries; `chancery explain` also finds \
 those with another parent.")]
 pub(super) struct Explain {
     #[command(flatten)]

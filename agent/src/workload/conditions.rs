@@ -63,7 +63,7 @@ impl Conditions for ConditionsService {
 }
 
 /// Every user can connect, and causes and log lines name servers, entries and other workloads.
-fn is_operator<T>(request: &Request<T>) -> bool {
+pub(super) fn is_operator<T>(request: &Request<T>) -> bool {
     request
         .extensions()
         .get::<Connection>()

@@ -6,15 +6,19 @@ use std::sync::Arc;
 
 use chancery_api::chancery::explain::v1::processes_server::Processes;
 use chancery_api::chancery::explain::v1::{ExplainProcessRequest, Explanation};
-use chancery_base::{environment, folders};
+use chancery_base::environment;
 use chancery_explain::{Candidate, Obstacle, Ranking};
 use chancery_grpc_service::grpc_service;
 use tonic::{Request, Response, Status};
 
-use super::attest::AttestError;
+use super::attest::{AttestError, Caller};
+use super::conditions::is_operator;
 use super::connections::Connection;
-use super::workloads::Workloads;
+use super::workloads::{Workloads, attestation_failed};
 use crate::snapshot::{Identity, Snapshot};
+
+const ONLY_MATCHING: &str = "An entry applies if its parent is this agent and the process has all its selectors. \
+    Only root on the host sees the entries that do not apply.";
 
 pub(super) struct ProcessesService(pub(super) Arc<Workloads>);
 
@@ -24,55 +28,87 @@ impl Processes for ProcessesService {
         &self,
         request: Request<ExplainProcessRequest>,
     ) -> Result<Response<Explanation>, Status> {
+        let is_operator = is_operator(&request);
         let connection = request.extensions().get::<Connection>();
         let caller = connection.and_then(|connection| connection.caller.clone());
-        // Every user can connect, and the answer names the entries and selectors of other workloads.
-        let caller = caller
-            .filter(|caller| folders::is_own(caller.uid()))
-            .ok_or_else(|| {
-                Status::permission_denied(
-                    "only root and the agent's own user may ask; run the command with sudo",
-                )
-            })?;
-        if !caller.is_in_own_pid_namespace() {
-            return Err(Status::permission_denied(
-                "only processes in the agent's PID namespace may ask; run the command on the host, or in the agent's container",
-            ));
-        }
+        let caller = caller.ok_or_else(attestation_failed)?;
         let ExplainProcessRequest { pid, spiffe_id } = request.into_inner();
-        let pid = if pid == 0 { caller.pid() } else { pid };
-        let (_, attestation) =
-            self.0
-                .attestors
-                .attest_pid(pid)
-                .await
-                .map_err(|error| match error {
-                    AttestError::Ended => Status::not_found(format!(
-                        "there is no process {pid} in the agent's PID namespace"
-                    )),
-                    error => Status::unavailable(format!(
-                        "process {pid} cannot be attested, so it has no identity: {error}"
-                    )),
-                })?;
+        let process = match pid {
+            0 => caller,
+            _ if is_operator => {
+                Arc::new(Caller::with_pid(pid).map_err(|error| not_attested(pid, &error))?)
+            }
+            _ => Arc::new(own_process(&caller, pid)?),
+        };
+        let attestors = &self.0.attestors;
+        let attestation = attestors.attest(&process, |known| known.missing.clone());
+        let attestation = attestation.await;
+        let attestation = attestation.map_err(|error| not_attested(process.pid(), &error))?;
 
-        let snapshot = self.0.latest.snapshots().borrow().clone();
+        let index = self.0.latest.get();
         let mut ranking = Ranking::new(attestation.selectors.iter().map(ToString::to_string))
             .expecting(spiffe_id);
-        if let Some(snapshot) = &snapshot {
-            // The entry of a join token names the agent, and matches no process.
-            let wanted = snapshot
-                .identities
-                .values()
-                .filter(|i| i.entry.selectors.iter().all(|s| s.kind() != "spiffe_id"));
-            wanted.for_each(|identity| ranking.add(candidate(snapshot, identity)));
+        if let Some(index) = &index {
+            let identities: Vec<&Identity> = match is_operator {
+                // The entry of a join token names the agent, and matches no process.
+                true => index
+                    .snapshot
+                    .identities
+                    .values()
+                    .filter(|i| i.entry.selectors.iter().all(|s| s.kind() != "spiffe_id"))
+                    .collect(),
+                // An entry that nearly matches is another workload's.
+                false => index.all_matching(&attestation.selectors),
+            };
+            for identity in identities {
+                ranking.add(candidate(&index.snapshot, identity));
+            }
         }
         let mut explanation = ranking.finish();
         explanation.agent_id = (self.0.agent_id)();
-        let conditions = crate::conditions::current(snapshot.as_deref()).into_iter();
-        let notes = conditions
-            .map(|found| format!("The agent reports: {}. {}", found.cause, found.kind.remedy));
-        explanation.notes.extend(notes);
+        let notes = &mut explanation.notes;
+        if !attestation.missing.is_empty() {
+            notes.push(format!(
+                "The agent cannot read these selectors of the process now: {}.",
+                attestation.missing.join(", ")
+            ));
+        }
+        let snapshot = index.as_ref().map(|index| &*index.snapshot);
+        for found in crate::conditions::current(snapshot) {
+            // Causes name servers and the entries of other workloads.
+            let what: &str = match is_operator {
+                true => &found.cause,
+                false => found.kind.meaning.trim_end_matches('.'),
+            };
+            notes.push(format!("The agent reports: {what}. {}", found.kind.remedy));
+        }
+        notes.dedup();
+        if !is_operator {
+            notes.push(ONLY_MATCHING.to_owned());
+        }
         Ok(Response::new(explanation))
+    }
+}
+
+/// A process of the caller's user. The error is the same whether another user's process exists or not.
+fn own_process(caller: &Caller, pid: i32) -> Result<Caller, Status> {
+    let process = Caller::with_pid(pid).ok();
+    process.filter(|process| process.has_user_of(caller)).ok_or_else(|| {
+        Status::permission_denied(format!(
+            "process {pid} is not yours, or it or this command is outside the agent's PID namespace; run the command \
+             without -pid where the workload runs, or with sudo on the host or in the agent's container"
+        ))
+    })
+}
+
+fn not_attested(pid: i32, error: &AttestError) -> Status {
+    match error {
+        AttestError::Ended => Status::not_found(format!(
+            "there is no process {pid} in the agent's PID namespace"
+        )),
+        error => Status::unavailable(format!(
+            "process {pid} cannot be attested, so it has no identity: {error}"
+        )),
     }
 }
 

@@ -1,6 +1,7 @@
 //! `chancery dev`, as its users run it.
 
 mod commands;
+mod applications;
 mod explain;
 mod run;
 mod tutorial;

@@ -17,6 +17,7 @@ use super::AttestError;
 use super::proc::ProcError;
 use super::process::ProcessHandle;
 use super::status::Ids;
+use super::unix::NO_USER;
 
 /// A process that connected.
 #[derive(Debug)]
@@ -75,7 +76,7 @@ impl Caller {
     ///
     /// # Errors
     /// There is none, or the agent cannot read its user.
-    pub(super) fn with_pid(pid: i32) -> Result<Self, AttestError> {
+    pub(crate) fn with_pid(pid: i32) -> Result<Self, AttestError> {
         let pid = Pid::from_raw(pid.max(0)).ok_or(AttestError::Ended)?;
         let mut caller = Self {
             pid,
@@ -118,6 +119,15 @@ impl Caller {
         let own = std::fs::read_to_string("/proc/self/status");
         let own = own.ok().and_then(depth);
         own.is_some() && own == self.read_proc("status").ok().and_then(depth)
+    }
+
+    /// Whether both processes run as the same user. In containers, the same user ID can be anybody's, so
+    /// both must be in the agent's PID namespace.
+    pub(crate) fn has_user_of(&self, other: &Self) -> bool {
+        self.uid == other.uid
+            && Some(self.uid) != *NO_USER
+            && self.is_in_own_pid_namespace()
+            && other.is_in_own_pid_namespace()
     }
 
     pub(crate) fn pid(&self) -> i32 {

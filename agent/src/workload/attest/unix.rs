@@ -76,8 +76,10 @@ impl Unix {
     }
 }
 
+/// The ID that all users share who have no mapping in the agent's user namespace.
+pub(super) static NO_USER: LazyLock<Option<u32>> = LazyLock::new(|| unmapped_id("uid"));
+
 fn values(ids: &Ids) -> Vec<String> {
-    static NO_USER: LazyLock<Option<u32>> = LazyLock::new(|| unmapped_id("uid"));
     static NO_GROUP: LazyLock<Option<u32>> = LazyLock::new(|| unmapped_id("gid"));
     let own = [("uid", ids.uid, *NO_USER), ("gid", ids.gid, *NO_GROUP)];
     let groups = ids.groups.iter();
