@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 
 from aiohttp import web
 from chancery_sdk import (
+    CannotVerifyError,
     ChanceryError,
     InvalidTokenError,
     Revocations,
@@ -57,11 +58,15 @@ class ToolServer:
 
     async def _handle(self, request: web.BaseRequest) -> web.Response:
         path = request.rel_url.raw_path
+        await self._revocations.wait_for_agent()
         try:
             caller = self._authenticate(request, self._origin + path)
         except InvalidTokenError as refusal:
             log(event="call", path=path, status=401, answer=str(refusal))
             return web.Response(status=401, text=f"{refusal}\n", headers={"WWW-Authenticate": "WPT"})
+        except CannotVerifyError as doubt:
+            log(event="call", path=path, status=503, answer=str(doubt))
+            return web.Response(status=503, text=f"{doubt}\n")
         status, answer = self._authorize(caller, path)
         log(event="call", path=path, status=status, id=caller.spiffe_id, kind=caller.kind, credential=caller.credential)
         return web.Response(status=status, text=f"{answer}\n")

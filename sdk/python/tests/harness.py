@@ -1,10 +1,12 @@
 """Starts clusters, the identity provider and the example programs, and waits for conditions."""
 
 import asyncio
+import functools
 import itertools
 import json
 import os
 import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -63,11 +65,22 @@ def started(*command: str, **options: Any) -> Iterator[Any]:
 @contextmanager
 def example_server(program: str, port: int, *args: str, **options: Any) -> Iterator[Any]:
     with started(*example(program), *args, **options) as process:
-        deadline = time.monotonic() + LIMIT_SECONDS
-        while not _accepts(port):
-            assert process.poll() is None and time.monotonic() < deadline, f"{program} did not start"
-            time.sleep(0.05)
+        wait_for_port(process, port)
         yield process
+
+
+def wait_for_port(process: Any, port: int, seconds: float = LIMIT_SECONDS) -> None:
+    deadline = time.monotonic() + seconds
+    while not _accepts(port):
+        assert process.poll() is None and time.monotonic() < deadline, f"{process.args} did not start"
+        time.sleep(0.05)
+
+
+@functools.cache
+def go() -> str:
+    """The path of Go, after the modules of the examples were fetched."""
+    modules = (f"examples/{name}" for name in ("departments", "go", "service"))
+    return str(shutil.which(run(str(ROOT / "scripts/go"), *modules, timeout=600).strip()))
 
 
 def example(program: str) -> list[str]:

@@ -1,6 +1,6 @@
-"""Identities and OAuth access tokens for AI agents, from a Chancery cluster. The manual is docs/reference/python.md.
+"""SVIDs for services, and identities and OAuth access tokens for AI agents, from a Chancery cluster.
 
-`chancery_sdk.mcp` has the parts for the official MCP SDK. It needs the extra `mcp`.
+The manual is docs/reference/python.md. `chancery_sdk.mcp` has the parts for the official MCP SDK. It needs the extra `mcp`.
 """
 
 from . import tls
@@ -25,6 +25,7 @@ from .errors import (
     UnsupportedError,
     VerificationError,
 )
+from .jwt_svids import JwtVerifier
 from .locks import Locks
 from .minter import Minter
 from .platform_source import PlatformSource
@@ -44,6 +45,7 @@ __all__ = [
     "ExpiredError",
     "InsufficientScopeError",
     "InvalidTokenError",
+    "JwtVerifier",
     "Kind",
     "LimitReachedError",
     "Locks",

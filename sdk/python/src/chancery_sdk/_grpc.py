@@ -70,9 +70,11 @@ class Connection(asyncio.Protocol):
     def is_open(self) -> bool:
         return self._failure is None and not self._is_draining
 
-    async def unary[Response: Message](self, method: str, request: Message, response_type: type[Response]) -> Response:
+    async def unary[Response: Message](
+        self, method: str, request: Message, response_type: type[Response], metadata: Iterable[tuple[str, str]] = ()
+    ) -> Response:
         response = None
-        async with aclosing(self.stream(method, request, response_type)) as messages:
+        async with aclosing(self.stream(method, request, response_type, metadata)) as messages:
             async for message in messages:
                 if response is not None:
                     raise CallError("INTERNAL", f"{self._name} sent more than one response")

@@ -108,6 +108,83 @@ class RevokeResponse(_message.Message):
     unreachable_nodes: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, revocation: _Optional[_Union[Revocation, _Mapping]] = ..., unreachable_nodes: _Optional[_Iterable[int]] = ...) -> None: ...
 
+class ExtendRequest(_message.Message):
+    __slots__ = ("renewal", "subject_token")
+    RENEWAL_FIELD_NUMBER: _ClassVar[int]
+    SUBJECT_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    renewal: RenewRequest
+    subject_token: str
+    def __init__(self, renewal: _Optional[_Union[RenewRequest, _Mapping]] = ..., subject_token: _Optional[str] = ...) -> None: ...
+
+class GetSwarmRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class Template(_message.Message):
+    __slots__ = ("name", "prefix", "minters", "kinds", "ttl", "lifetime", "max_live", "rate", "depth", "audiences", "resources", "scopes", "require_bound_proofs", "users")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    MINTERS_FIELD_NUMBER: _ClassVar[int]
+    KINDS_FIELD_NUMBER: _ClassVar[int]
+    TTL_FIELD_NUMBER: _ClassVar[int]
+    LIFETIME_FIELD_NUMBER: _ClassVar[int]
+    MAX_LIVE_FIELD_NUMBER: _ClassVar[int]
+    RATE_FIELD_NUMBER: _ClassVar[int]
+    DEPTH_FIELD_NUMBER: _ClassVar[int]
+    AUDIENCES_FIELD_NUMBER: _ClassVar[int]
+    RESOURCES_FIELD_NUMBER: _ClassVar[int]
+    SCOPES_FIELD_NUMBER: _ClassVar[int]
+    REQUIRE_BOUND_PROOFS_FIELD_NUMBER: _ClassVar[int]
+    USERS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    prefix: str
+    minters: _containers.RepeatedScalarFieldContainer[str]
+    kinds: _containers.RepeatedScalarFieldContainer[Kind]
+    ttl: int
+    lifetime: int
+    max_live: int
+    rate: int
+    depth: int
+    audiences: _containers.RepeatedScalarFieldContainer[str]
+    resources: _containers.RepeatedScalarFieldContainer[str]
+    scopes: _containers.RepeatedScalarFieldContainer[str]
+    require_bound_proofs: bool
+    users: Users
+    def __init__(self, name: _Optional[str] = ..., prefix: _Optional[str] = ..., minters: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[_Union[Kind, str]]] = ..., ttl: _Optional[int] = ..., lifetime: _Optional[int] = ..., max_live: _Optional[int] = ..., rate: _Optional[int] = ..., depth: _Optional[int] = ..., audiences: _Optional[_Iterable[str]] = ..., resources: _Optional[_Iterable[str]] = ..., scopes: _Optional[_Iterable[str]] = ..., require_bound_proofs: _Optional[bool] = ..., users: _Optional[_Union[Users, _Mapping]] = ...) -> None: ...
+
+class JWTSVIDRequest(_message.Message):
+    __slots__ = ("audience", "spiffe_id")
+    AUDIENCE_FIELD_NUMBER: _ClassVar[int]
+    SPIFFE_ID_FIELD_NUMBER: _ClassVar[int]
+    audience: _containers.RepeatedScalarFieldContainer[str]
+    spiffe_id: str
+    def __init__(self, audience: _Optional[_Iterable[str]] = ..., spiffe_id: _Optional[str] = ...) -> None: ...
+
+class JWTSVIDResponse(_message.Message):
+    __slots__ = ("svids",)
+    SVIDS_FIELD_NUMBER: _ClassVar[int]
+    svids: _containers.RepeatedCompositeFieldContainer[JWTSVID]
+    def __init__(self, svids: _Optional[_Iterable[_Union[JWTSVID, _Mapping]]] = ...) -> None: ...
+
+class JWTBundlesRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class JWTBundlesResponse(_message.Message):
+    __slots__ = ("bundles",)
+    class BundlesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: bytes
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ...) -> None: ...
+    BUNDLES_FIELD_NUMBER: _ClassVar[int]
+    bundles: _containers.ScalarMap[str, bytes]
+    def __init__(self, bundles: _Optional[_Mapping[str, bytes]] = ...) -> None: ...
+
 class WatchRevocationsRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
@@ -219,6 +296,28 @@ class Revocation(_message.Message):
     revoked_at: int
     until: int
     def __init__(self, id: _Optional[str] = ..., revoked_at: _Optional[int] = ..., until: _Optional[int] = ...) -> None: ...
+
+class Users(_message.Message):
+    __slots__ = ("issuer", "audience", "scopes", "claim")
+    ISSUER_FIELD_NUMBER: _ClassVar[int]
+    AUDIENCE_FIELD_NUMBER: _ClassVar[int]
+    SCOPES_FIELD_NUMBER: _ClassVar[int]
+    CLAIM_FIELD_NUMBER: _ClassVar[int]
+    issuer: str
+    audience: str
+    scopes: _containers.RepeatedScalarFieldContainer[str]
+    claim: str
+    def __init__(self, issuer: _Optional[str] = ..., audience: _Optional[str] = ..., scopes: _Optional[_Iterable[str]] = ..., claim: _Optional[str] = ...) -> None: ...
+
+class JWTSVID(_message.Message):
+    __slots__ = ("spiffe_id", "svid", "hint")
+    SPIFFE_ID_FIELD_NUMBER: _ClassVar[int]
+    SVID_FIELD_NUMBER: _ClassVar[int]
+    HINT_FIELD_NUMBER: _ClassVar[int]
+    spiffe_id: str
+    svid: str
+    hint: str
+    def __init__(self, spiffe_id: _Optional[str] = ..., svid: _Optional[str] = ..., hint: _Optional[str] = ...) -> None: ...
 
 class Withdrawal(_message.Message):
     __slots__ = ("id", "withdrawn_at", "until")

@@ -23,9 +23,17 @@ class Renewals:
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
     def add(self, agent: Agent) -> None:
+        """Starts the agent's task, unless it runs."""
         spiffe_id = agent.spiffe_id
-        self._tasks[spiffe_id] = task = asyncio.create_task(_keep_renewed(weakref.ref(agent)))
-        task.add_done_callback(lambda _: self._tasks.pop(spiffe_id))
+        if spiffe_id in self._tasks and not self._tasks[spiffe_id].done():
+            return
+
+        def forget(task: asyncio.Task[None]) -> None:
+            if self._tasks.get(spiffe_id) is task:
+                del self._tasks[spiffe_id]
+
+        self._tasks[spiffe_id] = asyncio.create_task(_keep_renewed(weakref.ref(agent)))
+        self._tasks[spiffe_id].add_done_callback(forget)
 
     def remove(self, agent: Agent) -> None:
         if task := self._tasks.get(agent.spiffe_id):

@@ -10,10 +10,11 @@ from typing import Self
 from google.protobuf.message import Message
 
 from ._grpc import Connection, unavailable
-from .errors import ConfigurationError
+from .errors import ConfigurationError, UnavailableError
 
 _FIRST_PAUSE_SECONDS = 0.05
 _MAX_PAUSE_SECONDS = 1.0
+_METADATA = [("workload.spiffe.io", "true")]
 _log = logging.getLogger("chancery_sdk")
 
 
@@ -79,7 +80,7 @@ class Watcher[Response: Message](ABC):
             problem, retry_after = "the stream ended", None
             try:
                 with closing(await Connection.open_unix(path)) as connection:
-                    stream = connection.stream(self._method, self._request, self._response_type, [("workload.spiffe.io", "true")])
+                    stream = connection.stream(self._method, self._request, self._response_type, _METADATA)
                     async with aclosing(stream):
                         async for message in stream:
                             self._apply(message)
@@ -93,6 +94,23 @@ class Watcher[Response: Message](ABC):
             self._problem = problem
             await asyncio.sleep(retry_after or pause)
             pause = min(2 * pause, _MAX_PAUSE_SECONDS)
+
+
+async def call[Response: Message](socket: str | None, method: str, request: Message, response_type: type[Response], seconds: float) -> Response:
+    """Makes one call, and repeats it for up to `seconds` while the agent is unavailable."""
+    path, pause, problem = socket_path(socket), _FIRST_PAUSE_SECONDS, "chancery-agent has not answered"
+    try:
+        async with asyncio.timeout(seconds):
+            while True:
+                try:
+                    with closing(await Connection.open_unix(path)) as connection:
+                        return await connection.unary(method, request, response_type, _METADATA)
+                except UnavailableError as error:
+                    problem = error.message
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, _MAX_PAUSE_SECONDS)
+    except TimeoutError:
+        raise unavailable(f"{method}: {problem}") from None
 
 
 def socket_path(address: str | None) -> str:

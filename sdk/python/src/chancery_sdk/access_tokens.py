@@ -3,9 +3,7 @@
 import logging
 import os
 import re
-import time
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Self
 
@@ -14,13 +12,11 @@ import jwt
 from ._issuer_keys import IssuerKeys
 from ._jwt import ALGORITHMS, PARSE_ERRORS, key_for, token_type
 from ._options import string_list
-from .errors import CannotVerifyError, ConfigurationError, InsufficientScopeError, InvalidTokenError, RevokedError, UnavailableError
+from .errors import CannotVerifyError, ConfigurationError, InsufficientScopeError, InvalidTokenError, RevokedError
 from .locks import Locks
 from .revocations import Revocations
 
 _MAX_TOKEN_BYTES = 32 << 10
-# How long after its start the verifier waits for the first list of revocations.
-_STARTUP_SECONDS = 3
 _ISSUER = re.compile(r"(https://[^\s?#]+)/oauth/[a-z0-9.-]+")
 _RESOURCE = re.compile(r'https?://(?![/?])(?:(?!["\\#])[!-~])+')
 _log = logging.getLogger("chancery_sdk")
@@ -75,7 +71,6 @@ class AccessTokenVerifier:
         self._keys = IssuerKeys(f"{issuer}/keys", ca_file)
         self._revocations = Revocations(socket=socket, max_silence=max_silence)
         self._locks = Locks(socket=socket)
-        self._ready_by: float | None = None
         self._has_logged_mismatch = False
 
     async def __aenter__(self) -> Self:
@@ -87,12 +82,9 @@ class AccessTokenVerifier:
 
     def start(self) -> None:
         """Starts to follow revocations, unless it does. It does not wait for `chancery-agent`."""
-        if self._ready_by is None:
-            self._revocations.start()
-            self._ready_by = time.monotonic() + _STARTUP_SECONDS
+        self._revocations.start()
 
     async def close(self) -> None:
-        self._ready_by = None
         await self._revocations.close()
         await self._locks.close()
         await self._keys.close()
@@ -104,14 +96,12 @@ class AccessTokenVerifier:
         if key is None:
             raise InvalidTokenError("the token's key is not one of the issuer's")
         caller = self._decode(token, key)
-        if (wait := (self._ready_by or 0) - time.monotonic()) > 0:
-            with suppress(UnavailableError):
-                await self._revocations.wait_ready(wait)
+        await self._revocations.wait_for_agent()
         # Until revocations arrive, every token is refused, and this process may lack the identity to watch locks.
         if self._revocations.is_current():
             await self._locks.wait_briefly()
-        self._locks.check(caller.spiffe_id, caller.claims["iat"])
         self._check_revocations(caller)
+        self._locks.check(caller.spiffe_id, caller.claims["iat"])
         return caller
 
     def _decode(self, token: str, key: jwt.PyJWK) -> Caller:
@@ -133,7 +123,7 @@ class AccessTokenVerifier:
         if self._revocations.covers(caller.spiffe_id):
             raise RevokedError("the agent is revoked")
         if not self._revocations.is_current():
-            raise CannotVerifyError("chancery-agent has not confirmed the revocations, so some may be missing")
+            raise CannotVerifyError("chancery-agent on this server's host has not confirmed the revocations, so some may be missing")
         if self._revocations.issuer_prefix != self._issuer_prefix:
             if not self._has_logged_mismatch:
                 self._has_logged_mismatch = True

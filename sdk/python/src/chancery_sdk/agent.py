@@ -1,6 +1,7 @@
 """One AI agent of a swarm: its key, its credentials, and what it does with them."""
 
 import asyncio
+import ssl
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -9,13 +10,14 @@ from typing import Unpack
 from cryptography.hazmat.primitives.asymmetric import ec
 from google.protobuf.message import Message
 
-from . import _messages
+from . import _messages, tls
 from ._nodes import Nodes
 from ._options import MintOptions, mint_request
 from ._proofs import proof_token, request_hash
 from ._renewals import Renewals
 from .errors import ChanceryError, ConfigurationError, ExpiredError, LimitReachedError, UnavailableError, UnsupportedError
 from .tls import Svid
+from .x509_source import X509Source
 
 # An agent has at most this many resources.
 _MAX_ACCESS_TOKENS = 64
@@ -30,6 +32,7 @@ class Runtime:
     swarm: str
     nodes: Nodes
     renewals: Renewals
+    source: X509Source
 
 
 class Agent:
@@ -55,6 +58,9 @@ class Agent:
         self._key = key
         self._access_tokens: dict[str, _AccessToken] = {}
         self._access_lock = asyncio.Lock()
+        # A renewal that began before an extension must not replace its result.
+        self._renew_lock = asyncio.Lock()
+        self._renews = options.get("renew", True) and _messages.KIND_WIT in kinds
         self._store(response, identity)
 
     def __repr__(self) -> str:
@@ -75,12 +81,12 @@ class Agent:
 
     @property
     def ends_at(self) -> int:
-        """When its lifetime ends, in Unix seconds. It cannot renew beyond that."""
+        """When its lifetime ends, in Unix seconds. Only `Minter.extend` can move that."""
         return self._identity.ends_at
 
     @property
     def svid(self) -> Svid:
-        """Its X.509-SVID, for `tls.client_context`."""
+        """Its present X.509-SVID."""
         self._require("x509", self._identity.x509_chain)
         return Svid(list(self._identity.x509_chain), self._key)
 
@@ -101,6 +107,11 @@ class Agent:
         """Its JWT-SVID."""
         self._require("jwt", self._identity.jwt)
         return self._identity.jwt
+
+    def client_context(self, server_id: str) -> ssl.SSLContext:
+        """Returns a context for mutual TLS with `server_id`. Each handshake uses the agent's newest X.509-SVID and roots."""
+        source = self._runtime.source
+        return tls.client_context(lambda: source.roots, server_id, lambda: self.svid, locks=source.locks)
 
     def headers(self, url: str) -> dict[str, str]:
         """Returns the headers with the WIT-SVID and a proof token for one request to `url`."""
@@ -150,18 +161,35 @@ class Agent:
 
     async def renew(self) -> None:
         """Gets new credentials now. An agent whose WIT-SVID has expired cannot renew."""
-        try:
-            response = await self._call_renew(self._kinds, self._options.get("token_resource", ""))
-        except ChanceryError as error:
-            if not isinstance(error, ExpiredError):
-                self.renewal_error = error
-            raise
-        self.renewal_error = None
-        self._store(response, response.identities[0])
+        async with self._renew_lock:
+            try:
+                response = await self._call_renew(self._kinds, self._options.get("token_resource", ""))
+            except ChanceryError as error:
+                if not isinstance(error, ExpiredError):
+                    self.renewal_error = error
+                raise
+            self.renewal_error = None
+            self._store(response, response.identities[0])
 
     def stop_renewal(self) -> None:
         """Stops the renewal in the background. That also happens when your program drops the agent."""
+        self._renews = False
         self._runtime.renewals.remove(self)
+
+    async def _extend(self, minter: Nodes, user_token: str) -> None:
+        def with_proof() -> Message:
+            renewal = self._renew_request(self._kinds, self._options.get("token_resource", ""))
+            return _messages.ExtendRequest(renewal=renewal, subject_token=user_token)
+
+        async with self._renew_lock:
+            response = await minter.call("Extend", with_proof, _messages.MintResponse)
+            async with self._access_lock:
+                if tuple(response.scopes) != self._scopes:
+                    self._access_tokens.clear()
+                self.renewal_error = None
+                self._store(response, response.identities[0])
+        if self._renews:
+            self._runtime.renewals.add(self)
 
     async def _fetch_access_token(self, resource: str) -> str:
         [identity] = (await self._call_renew([_messages.KIND_ACCESS], resource)).identities
@@ -171,14 +199,13 @@ class Agent:
         return identity.access_token
 
     async def _call_renew(self, kinds: Sequence[_messages.Kind], resource: str) -> _messages.MintResponse:
+        return await self._runtime.nodes.call("Renew", lambda: self._renew_request(kinds, resource), _messages.MintResponse)
+
+    def _renew_request(self, kinds: Sequence[_messages.Kind], resource: str) -> _messages.RenewRequest:
         audience = self._options.get("token_audience", "") if {_messages.KIND_JWT, _messages.KIND_WAG} & set(kinds) else ""
-
-        def with_proof() -> Message:
-            request = _messages.RenewRequest(kinds=kinds, token_audience=audience, token_resource=resource)
-            request.proof.CopyFrom(self._proof("Renew", request))
-            return request
-
-        return await self._runtime.nodes.call("Renew", with_proof, _messages.MintResponse)
+        request = _messages.RenewRequest(kinds=kinds, token_audience=audience, token_resource=resource)
+        request.proof.CopyFrom(self._proof("Renew", request))
+        return request
 
     def _proof(self, method: str, request: Message) -> _messages.Proof:
         wit = self.wit
@@ -218,8 +245,8 @@ def new_agents(
     kinds = list(request.kinds)
     pairs = zip(keys, response.identities, strict=True)
     agents = [Agent(runtime, options, kinds, key, response, identity) for key, identity in pairs]
-    if options.get("renew", True) and _messages.KIND_WIT in kinds:
-        for agent in agents:
+    for agent in agents:
+        if agent._renews:
             runtime.renewals.add(agent)
     return agents
 

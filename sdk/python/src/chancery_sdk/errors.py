@@ -12,7 +12,7 @@ class ConfigurationError(ChanceryError, ValueError):
 
 
 class UnsupportedError(ChanceryError):
-    """The server ignored a part of the request, because its version is too old."""
+    """The server lacks the method or ignored a part of the request, because its version is too old."""
 
 
 class ExpiredError(ChanceryError):
@@ -73,4 +73,4 @@ class InsufficientScopeError(VerificationError):
 
 
 class CannotVerifyError(VerificationError):
-    """The verifier lacks current revocations or keys. The HTTP status is 503."""
+    """The verifier lacks current revocations, locks or keys. The HTTP status is 503."""

@@ -1,8 +1,9 @@
 """A supervisor's client for one swarm."""
 
+import asyncio
 import os
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Self, Unpack
 
 from . import _messages
@@ -11,16 +12,19 @@ from ._nodes import Nodes
 from ._options import MintOptions, mint_request
 from ._renewals import Renewals
 from .agent import Agent, Runtime, new_agents
-from .errors import ConfigurationError, UnsupportedError
-from .x509_source import X509Source
+from .errors import CallError, ConfigurationError, PermissionDeniedError, UnsupportedError
+from .x509_source import X509Source, listed
+
+# With more identities, a `Minter` does not ask which of them may mint.
+_MAX_TRIED_IDS = 16
 
 
 class Minter:
-    """Mints and revokes the agents of a swarm. Use it, and its agents, inside `async with`.
+    """Mints, extends and revokes the agents of a swarm. Use it, and its agents, inside `async with`.
 
     `servers` has the nodes as HOST:PORT; the default is CHANCERY_SERVERS. `spiffe_id` chooses one of the identities of
-    this process, which must be a minter of the swarm. `socket` replaces SPIFFE_ENDPOINT_SOCKET. A call fails over and
-    waits after pushback for up to `retry_seconds`.
+    this process; the default is the one that is a minter of the swarm. `socket` replaces SPIFFE_ENDPOINT_SOCKET. A call
+    fails over and waits after pushback for up to `retry_seconds`.
     """
 
     def __init__(
@@ -34,13 +38,17 @@ class Minter:
     ) -> None:
         if servers is None and not socket and not os.environ.get("CHANCERY_SERVERS"):
             require("CHANCERY_SERVERS", "SPIFFE_ENDPOINT_SOCKET")
-        self.source = X509Source(spiffe_id, socket=socket)
+        self.source: X509Source = _MinterSource(spiffe_id, socket, swarm, self._check_minter)
         """The X.509-SVID of this process, and the roots."""
         self._nodes = Nodes(servers, self.source, retry_seconds, with_certificate=True)
-        self._runtime = Runtime(swarm, Nodes(servers, self.source, retry_seconds, with_certificate=False), Renewals())
+        self._runtime = Runtime(swarm, Nodes(servers, self.source, retry_seconds, with_certificate=False), Renewals(), self.source)
 
     async def __aenter__(self) -> Self:
-        await self.source.__aenter__()
+        try:
+            await self.source.wait_ready()
+        except BaseException:
+            await self.__aexit__()
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -69,6 +77,21 @@ class Minter:
             raise UnsupportedError("the node ignored the user's token; upgrade the cluster")
         return new_agents(self._runtime, options, request, keys, response)
 
+    async def extend(self, agents: Iterable[Agent], user_token: str) -> None:
+        """Lets agents of one user live until a fresh token of that user expires, but not beyond their `lifetime`.
+
+        Call it before they end, and include their children. They keep only the scopes that this token has too. If it fails
+        for some agents, it still extends the others, and then raises the first error.
+        """
+        if not user_token.strip():
+            raise ConfigurationError("user_token is empty; pass a fresh access token of the agents' user")
+        calls = [agent._extend(self._nodes, user_token.strip()) for agent in agents]
+        for result in await asyncio.gather(*calls, return_exceptions=True):
+            if isinstance(result, CallError) and result.code == "UNIMPLEMENTED":
+                raise UnsupportedError("the node cannot extend agents; upgrade the cluster") from result
+            if result is not None:
+                raise result
+
     async def revoke(self, *, task: str = "", agent: Agent | str = "", user: str = "", reason: str = "") -> None:
         """Revokes a task, an agent with its descendants, or all agents of the user with this `sub` claim.
 
@@ -80,3 +103,43 @@ class Minter:
         agent_id = agent.spiffe_id if isinstance(agent, Agent) else agent
         request = _messages.RevokeRequest(swarm=self._runtime.swarm, task=task, agent=agent_id, user=user, reason=reason)
         await self._nodes.call("Revoke", lambda: request, _messages.RevokeResponse)
+
+    async def _check_minter(self) -> None:
+        request = _messages.GetSwarmRequest(name=self._runtime.swarm)
+        await self._nodes.call("GetTemplate", lambda: request, _messages.Template)
+
+
+class _MinterSource(X509Source):
+    """Chooses the identity for which `check_minter` succeeds."""
+
+    def __init__(self, spiffe_id: str | None, socket: str | None, swarm: str, check_minter: Callable[[], Awaitable[None]]) -> None:
+        super().__init__(spiffe_id, socket=socket)
+        self._swarm = swarm
+        self._check_minter = check_minter
+
+    async def _choose(self, spiffe_ids: list[str]) -> str:
+        if len(spiffe_ids) > _MAX_TRIED_IDS:
+            return await super()._choose(spiffe_ids)
+        minters = []
+        for spiffe_id in spiffe_ids:
+            try:
+                self._select(spiffe_id)
+                await self._check_minter()
+                minters.append(spiffe_id)
+            except PermissionDeniedError:
+                pass
+            except CallError as error:
+                if error.code != "UNIMPLEMENTED":
+                    raise
+                return await super()._choose(spiffe_ids)
+            finally:
+                self._spiffe_id = self._current = None
+        if not minters:
+            raise PermissionDeniedError(
+                "PERMISSION_DENIED",
+                f"none of the identities of this process may mint in swarm {self._swarm!r}: {listed(spiffe_ids)}. Run it as one "
+                f"of the minters in `chancery swarm show {self._swarm}`, or pass `spiffe_id=` to see why that one is refused",
+            )
+        if len(minters) > 1:
+            raise ConfigurationError(f"several identities of this process may mint; choose one with `spiffe_id=`: {listed(minters)}")
+        return minters[0]

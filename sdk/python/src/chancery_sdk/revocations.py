@@ -1,8 +1,10 @@
 """The revocations of swarms, from the Workload API."""
 
+import asyncio
 import re
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Literal, NamedTuple
 
 from . import _messages
@@ -13,6 +15,10 @@ _MAX_REVOCATIONS = 200_000
 # By `until` all credentials of a revocation have expired. The margin is for differences between clocks.
 _CLOCK_MARGIN_SECONDS = 60
 _SWEEP_SECONDS = 10
+# How long after its start, or after the loss of its agent, a server holds requests instead of refusing them.
+_RECONNECT_SECONDS = 10
+# How long it holds each one. HTTP clients often give up after 5 s, and would then miss the reason.
+_HOLD_SECONDS = 4
 _USER_SEGMENT = re.compile(r"user-[a-z2-7]{26}")
 
 
@@ -40,6 +46,20 @@ class Revocations(Watcher[_messages.WatchRevocationsResponse]):
         self._current_until = 0.0
         self._incomplete_until = 0
         self._swept_at = 0.0
+        self._holds_until = 0.0
+        self._is_confirmed = asyncio.Event()
+
+    def start(self) -> None:
+        if self._task is None:
+            super().start()
+            self._holds_until = time.monotonic() + _RECONNECT_SECONDS
+            self._is_confirmed = asyncio.Event()
+
+    async def wait_for_agent(self) -> None:
+        """Waits for up to 4 s if `chancery-agent` may be starting. Call it before `is_current`, so that requests survive a restart."""
+        if not self._is_confirmed.is_set() and (wait := min(self._holds_until - time.monotonic(), _HOLD_SECONDS)) > 0:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._is_confirmed.wait(), wait)
 
     def is_current(self) -> bool:
         """Returns whether the cluster has lately confirmed that no revocation is missing. If not, refuse all agents."""
@@ -63,9 +83,13 @@ class Revocations(Watcher[_messages.WatchRevocationsResponse]):
             self._ready.set()
             if not message.stale:
                 self._current_until = seconds_since_boot() + self._max_silence
+                self._is_confirmed.set()
 
     def _on_disconnect(self) -> None:
         self._current_until = 0.0
+        if self._is_confirmed.is_set():
+            self._is_confirmed.clear()
+            self._holds_until = time.monotonic() + _RECONNECT_SECONDS
 
     def _add(self, revocation: _messages.Revocation) -> None:
         forget_at = revocation.until + _CLOCK_MARGIN_SECONDS

@@ -4,7 +4,7 @@ import ctypes
 import inspect
 import os
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -12,7 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from .errors import RevokedError
+from .errors import ChanceryError, VerificationError
 from .locks import Locks
 
 _MFD_CLOEXEC = 1
@@ -26,23 +26,29 @@ class Svid:
     key: PrivateKeyTypes = field(repr=False)
 
 
-def client_context(roots: bytes, server_id: str, svid: Svid | None = None, *, locks: Locks | None = None) -> ssl.SSLContext:
+type Current[T] = T | Callable[[], T]
+"""A value, or a function that returns the current one. Each handshake calls the function, so the context never expires."""
+
+
+def client_context(roots: Current[bytes], server_id: str, svid: Current[Svid] | None = None, *, locks: Locks | None = None) -> ssl.SSLContext:
     """Returns a context that connects only to `server_id`. `roots` is the bundle of its trust domain, in DER.
 
     With `locks` the handshake fails if the server is locked, or its certificate was issued before a rekey.
     """
-    context = _context(ssl.PROTOCOL_TLS_CLIENT, roots, svid)
+    context = _load(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), *_current(roots, svid))
     context.check_hostname = False  # OpenSSL still verifies the chain.
 
     def check(found: str | None) -> None:
         if found != server_id:
             raise ssl.SSLCertVerificationError(1, f"the server is {found!r}, not {server_id!r}")
 
-    _check_after_handshake(context, check, locks)
+    _wrap_handshake(context, _renewal(context, roots, svid), check, locks)
     return context
 
 
-def server_context(roots: bytes, svid: Svid, accept: Callable[[str], bool] | None = None, *, locks: Locks | None = None) -> ssl.SSLContext:
+def server_context(
+    roots: Current[bytes], svid: Current[Svid], accept: Callable[[str], bool] | None = None, *, locks: Locks | None = None
+) -> ssl.SSLContext:
     """Returns a context that admits only clients for whose SPIFFE ID `accept` returns true.
 
     Without `accept` it verifies a client's certificate if there is one, and the application must authorize each request.
@@ -50,7 +56,7 @@ def server_context(roots: bytes, svid: Svid, accept: Callable[[str], bool] | Non
     """
     if inspect.iscoroutinefunction(accept):
         raise TypeError("`accept` runs during the handshake, and cannot be async")
-    context = _context(ssl.PROTOCOL_TLS_SERVER, roots, svid)
+    context = _load(_ServerContext(ssl.PROTOCOL_TLS_SERVER), *_current(roots, svid))
     context.verify_mode = ssl.CERT_REQUIRED if accept else ssl.CERT_OPTIONAL
     context.num_tickets = 0  # A resumed session would skip the check against the newest roots.
 
@@ -58,8 +64,7 @@ def server_context(roots: bytes, svid: Svid, accept: Callable[[str], bool] | Non
         if accept and (found is None or inspect.isawaitable(verdict := accept(found)) or not verdict):
             raise ssl.SSLCertVerificationError(1, f"the client {found!r} is not accepted")
 
-    if accept or locks:
-        _check_after_handshake(context, check, locks)
+    _wrap_handshake(context, _renewal(context, roots, svid), check, locks)
     return context
 
 
@@ -74,8 +79,47 @@ def spiffe_id(certificate: x509.Certificate) -> str | None:
     return uris[0] if len(uris) == 1 and uris[0].startswith("spiffe://") and not is_ca else None
 
 
-def _context(protocol: int, roots: bytes, svid: Svid | None) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)
+class _ServerContext(ssl.SSLContext):
+    """Remembers its ALPN protocols: OpenSSL takes those of a server from the context that has the certificate."""
+
+    alpn_protocols: tuple[str, ...] = ()
+
+    def set_alpn_protocols(self, alpn_protocols: Iterable[str]) -> None:
+        self.alpn_protocols = tuple(alpn_protocols)
+        super().set_alpn_protocols(self.alpn_protocols)
+
+
+def _current(roots: Current[bytes], svid: Current[Svid] | None) -> tuple[bytes, Svid | None]:
+    return roots() if callable(roots) else roots, svid() if callable(svid) else svid
+
+
+def _renewal(context: ssl.SSLContext, roots: Current[bytes], svid: Current[Svid] | None) -> Callable[[], ssl.SSLContext]:
+    """Returns a function that returns a context with the current roots and SVID. OpenSSL cannot remove roots from one."""
+    if not (callable(roots) or callable(svid)):
+        return lambda: context
+    latest: tuple[object, ssl.SSLContext] | None = None
+
+    def renewed() -> ssl.SSLContext:
+        nonlocal latest
+        try:
+            own_roots, own_svid = _current(roots, svid)
+        except ChanceryError as error:
+            # Event loops and HTTP clients expect only errors of this kind from a handshake.
+            raise ssl.SSLError(1, str(error)) from error
+        protocols = context.alpn_protocols if isinstance(context, _ServerContext) else ()
+        content, known = (own_roots, own_svid and list(own_svid.chain), protocols), latest
+        if known is None or known[0] != content:
+            new = _load(ssl.SSLContext(context.protocol), own_roots, own_svid)
+            new.check_hostname = False
+            if protocols:
+                new.set_alpn_protocols(protocols)
+            known = latest = (content, new)
+        return known[1]
+
+    return renewed
+
+
+def _load(context: ssl.SSLContext, roots: bytes, svid: Svid | None) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.load_verify_locations(cadata=roots)
     if svid:
@@ -99,20 +143,27 @@ def _memory_file() -> int:
     return descriptor
 
 
-def _check_after_handshake(context: ssl.SSLContext, check: Callable[[str | None], None], locks: Locks | None) -> None:
-    """Makes each connection of the context check the locks and call `check` with its peer's SPIFFE ID before it transfers data."""
+def _wrap_handshake(
+    context: ssl.SSLContext, renewed: Callable[[], ssl.SSLContext], check: Callable[[str | None], None], locks: Locks | None
+) -> None:
+    """Gives each connection of the context the certificate and the roots of `renewed`. It keeps all other settings.
+
+    Before the connection transfers data, it checks the locks and calls `check` with its peer's SPIFFE ID.
+    """
 
     def check_peer(certificate: x509.Certificate | None) -> None:
         found = spiffe_id(certificate) if certificate else None
         if locks and certificate and found:
             try:
                 locks.check_certificate(found, certificate)
-            except RevokedError as error:
+            except VerificationError as error:
                 raise ssl.SSLCertVerificationError(1, str(error)) from error
         check(found)
 
     def with_check(base: Any) -> Any:
         def do_handshake(self: Any, *args: Any, **kwargs: Any) -> None:
+            if not self.has_begun_handshake:
+                self.context, self.has_begun_handshake = renewed(), True
             base.do_handshake(self, *args, **kwargs)
             der = self.getpeercert(binary_form=True)
             check_peer(x509.load_der_x509_certificate(der) if der else None)
@@ -128,7 +179,8 @@ def _check_after_handshake(context: ssl.SSLContext, check: Callable[[str | None]
 
         # If the caller leaves out the handshake, OpenSSL completes it in the first of these calls.
         transfers = {name: after_handshake(name) for name in ("read", "write", "send") if hasattr(base, name)}
-        return type(base.__name__, (base,), {"has_checked_peer": False, "do_handshake": do_handshake, **transfers})
+        state = {"has_begun_handshake": False, "has_checked_peer": False}
+        return type(base.__name__, (base,), {**state, "do_handshake": do_handshake, **transfers})
 
     context.sslobject_class = with_check(ssl.SSLObject)  # asyncio
     context.sslsocket_class = with_check(ssl.SSLSocket)  # blocking sockets

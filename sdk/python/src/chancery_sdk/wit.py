@@ -43,7 +43,7 @@ class WitVerifier(WatcherWithLocks[_messages.WITBundlesResponse]):
     def verify(self, header: Callable[[str], Sequence[str]], url: str) -> dict[str, Any]:
         """Returns the WIT's claims for a request to `url`, which has no query. `header` returns a header's values.
 
-        Raises `InvalidTokenError`, or its subclass `RevokedError` for a locked or rekeyed ID.
+        Raises `InvalidTokenError`, its subclass `RevokedError` for a locked or rekeyed ID, or `CannotVerifyError`.
         """
         wits, authorizations = header("Workload-Identity-Token"), header("Authorization")
         _require(len(wits) == len(authorizations) == 1, "send one Workload-Identity-Token header and one Authorization header")
@@ -65,7 +65,7 @@ class WitVerifier(WatcherWithLocks[_messages.WITBundlesResponse]):
         _require(txn_hashes in ([], [claims.get("tth")]), "invalid proof: tth is not the hash of the Txn-Token")
         _require(not claims.get("oth"), "invalid proof: oth names tokens that this server does not know")
         _require(bool(claims["jti"]), "invalid proof: jti is missing")
-        self.locks.check(wit["sub"], wit.get("iat"))
+        self._check_locks(wit["sub"], wit.get("iat"))
         self._use_once(token_hash(f"{wit['sub']} {claims['jti']}"), int(claims["exp"]))
         return wit
 

@@ -1,12 +1,14 @@
 """What `Minter` and `AgentAuth` refuse to send or accept."""
 
+import asyncio
 from unittest.mock import AsyncMock
 
 import httpx2
 import pytest
+from harness import eventually
 
-from chancery_sdk import ConfigurationError, Minter, UnsupportedError, _messages
-from chancery_sdk.mcp import AgentAuth
+from chancery_sdk import CallError, ConfigurationError, Minter, UnsupportedError, _messages
+from chancery_sdk.mcp import AgentAuth, AgentAuthError, _client
 
 pytestmark = pytest.mark.anyio
 RESOURCE = "https://tool.test/mcp"
@@ -61,3 +63,52 @@ async def test_auth_other_url_or_redirect_gets_no_token():
         for url in (*others, f"{RESOURCE}2", f"{RESOURCE}/../other", f"{RESOURCE}/%2e%2e/other"):
             assert (await http.get(url)).text == "", url
         assert (await http.send((await http.get(f"{RESOURCE}?moved")).next_request)).text == ""
+
+
+async def test_auth_503_is_repeated_only_if_the_token_could_not_be_verified(monkeypatch):
+    monkeypatch.setattr(_client, "_PAUSE_SECONDS", 0.001)
+    unverified = {"error": "temporarily_unavailable", "error_description": "no agent"}
+
+    async def post(bodies, **options):
+        answers = iter([*(httpx2.Response(503, json=body) for body in bodies), httpx2.Response(200)])
+        auth = AgentAuth(AsyncMock(**{"access_token.return_value": "secret"}), RESOURCE, **options)
+        async with httpx2.AsyncClient(auth=auth, transport=httpx2.MockTransport(lambda _: next(answers))) as http:
+            return (await http.post(RESOURCE, content=b"call")).status_code
+
+    assert await post([unverified] * 3) == 200
+    for other in ({"error": "overloaded"}, [], "text", None):
+        assert await post([other]) == 503
+    with pytest.raises(AgentAuthError, match="503 temporarily_unavailable: no agent") as refusal:
+        await post([unverified], retry_seconds=0)
+    assert refusal.value.error_code == "temporarily_unavailable"
+
+
+def minted(ends_at, scopes):
+    identity = _messages.Identity(spiffe_id="spiffe://a/b", wit="wit", expires_at=1 << 40, ends_at=ends_at, access_token="of " + " ".join(scopes))
+    return _messages.MintResponse(identities=[identity], scopes=scopes, resources=[RESOURCE], user="alice")
+
+
+async def test_extend_during_a_renewal_keeps_the_new_end_and_only_the_new_scopes(minter):
+    minter._nodes.call = AsyncMock(side_effect=[minted(1, ["read", "write"]), minted(2, ["read"]), CallError("UNIMPLEMENTED", "")])
+    [agent] = await minter.mint("t", user_token="a.b.c", renew=False)
+    renewal = asyncio.Future()
+    minter._runtime.nodes.call = lambda *_: renewal
+    calls = asyncio.gather(agent.renew(), minter.extend([agent], "d.e.f"))
+    await asyncio.wait([calls], timeout=0.01)
+    renewal.set_result(minted(1, ["read", "write"]))
+    await calls
+    assert (agent.ends_at, agent.scopes, await agent.access_token(RESOURCE)) == (2, ("read",), "of read")
+    with pytest.raises(UnsupportedError):
+        await minter.extend([agent], "d.e.f")
+
+
+async def test_extend_resumes_a_renewal_that_had_ended_but_not_a_stopped_one(minter):
+    minter._nodes.call = AsyncMock(side_effect=[minted(1 << 40, []), minted(1 << 41, []), minted(1 << 41, [])])
+    [agent], tasks = await minter.mint("t", user_token="a.b.c"), minter._runtime.renewals._tasks
+    await eventually("the end of the renewal", lambda: not tasks)
+    await minter.extend([agent], "d.e.f")
+    assert not tasks[agent.spiffe_id].done()
+    agent.stop_renewal()
+    await eventually("the stop of the renewal", lambda: not tasks)
+    await minter.extend([agent], "d.e.f")
+    assert not tasks

@@ -1,6 +1,5 @@
 """`Locks` and the verifiers that use it, with a fake Workload API."""
 
-import asyncio
 import ssl
 import time
 from contextlib import suppress
@@ -13,7 +12,18 @@ from harness import eventually
 from test_verifiers import AGENT, ISSUER, JWK, JWKS, KEY, RESOURCE, sign, token
 from workload_api import PERMISSION_DENIED, UNAVAILABLE, UNIMPLEMENTED, FakeWorkloadApi
 
-from chancery_sdk import AccessTokenVerifier, Locks, RevokedError, WitVerifier, X509Source, _messages, locks, tls
+from chancery_sdk import (
+    AccessTokenVerifier,
+    CannotVerifyError,
+    Locks,
+    RevokedError,
+    UnavailableError,
+    WitVerifier,
+    X509Source,
+    _messages,
+    locks,
+    tls,
+)
 from chancery_sdk._proofs import proof_token
 
 pytestmark = pytest.mark.anyio
@@ -39,6 +49,8 @@ def refuses(copy, spiffe_id, issued_at=0):
         copy.check(spiffe_id, issued_at)
     except RevokedError:
         return True
+    except CannotVerifyError:
+        pass
     return False
 
 
@@ -98,20 +110,49 @@ async def test_watch_after_own_id_is_unlocked_receives_new_locks(api, monkeypatc
         await eventually("the new lock", lambda: refuses(copy, AGENT))
 
 
-@pytest.mark.parametrize("status", [UNIMPLEMENTED, PERMISSION_DENIED])
-async def test_source_enter_watch_refused_does_not_wait(api, monkeypatch, status):
-    monkeypatch.setattr(locks, "_FIRST_LIST_SECONDS", 600)
-    api.send(WATCH, status)
-    async with asyncio.timeout(30), source_of(api) as source:
+async def test_source_enter_agent_without_locks_accepts_peers(api):
+    api.send(WATCH, UNIMPLEMENTED)
+    async with source_of(api) as source:
         handshake(tls.client_context(ROOTS, TOOLS, PEER), source.server_context(AGENT.__eq__))
 
 
-async def test_source_enter_without_first_list_continues_and_applies_it_later(api, monkeypatch):
+async def test_source_context_without_a_list_or_an_identity_fails_the_handshake(api):
+    def connects():
+        try:
+            handshake(tls.client_context(ROOTS, TOOLS, PEER), context)
+        except ssl.SSLCertVerificationError as error:
+            assert "the locks are not known" in str(error)
+            return False
+        return True
+
+    source = source_of(api)
+    source.start()
+    await eventually("the request for locks", lambda: api.calls[WATCH] == 1)
+    with pytest.raises(UnavailableError, match="Locks/Watch"):
+        await source.wait_ready(0.05)
+    context = source.server_context(AGENT.__eq__)
+    assert not connects()
+    api.send(WATCH, change())
+    await eventually("the first list", connects)
+    api.send(WATCH, PERMISSION_DENIED)
+    await eventually("the denial", lambda: not connects())
+    api.send(WATCH, change())
+    await eventually("the next list", connects)
+    await source.close()
+    assert not connects() and source.locks._task is None
+
+
+async def test_access_token_verify_without_a_list_cannot_verify(api, monkeypatch):
     monkeypatch.setattr(locks, "_FIRST_LIST_SECONDS", 0.01)
-    async with source_of(api) as source:
-        api.send(WATCH, change({AGENT: LOCKED}))
-        await eventually("the list", lambda: refuses(source.locks, AGENT))
-    assert source.locks._task is None
+    api.send("/chancery.workload.v1.Revocations/Watch", _messages.WatchRevocationsResponse(current=True, issuer_prefix="https://issuer.test/swarms/"))
+    async with AccessTokenVerifier(ISSUER, RESOURCE, socket=api.socket, max_silence=600) as verifier:
+        monkeypatch.setattr(verifier._keys, "_download", lambda: JWKS)
+        await verifier._revocations.wait_ready()
+        with pytest.raises(CannotVerifyError, match="locks are not known"):
+            await verifier.verify(token())
+        api.send(WATCH, change())
+        await verifier._locks.wait_ready()
+        assert await verifier.verify(token())
 
 
 @pytest.mark.parametrize("role", ["client", "server", "server without accept"])

@@ -56,3 +56,32 @@ def test_server_context_async_accept_admits_nobody():
 
     with pytest.raises(TypeError, match="async"):
         tls.server_context(b"", self_signed(TOOLS), refuse)
+
+
+def test_contexts_with_functions_follow_new_svids_and_roots():
+    def connect():
+        near, far = socket.socketpair()
+        near.settimeout(30)
+
+        def serve():
+            with suppress(OSError), server.wrap_socket(far, server_side=True) as connection:
+                connection.sendall(b"ok")
+
+        threading.Thread(target=serve, daemon=True).start()
+        with suppress(OSError), client.wrap_socket(near) as connection:
+            return connection.recv(2) == b"ok" and connection.selected_alpn_protocol() == "h2"
+        return False
+
+    svids = {name: self_signed(name) for name in (TOOLS, AGENT)}
+    roots = {name: svid.chain[0] for name, svid in svids.items()}
+    client = tls.client_context(lambda: roots[TOOLS], TOOLS, lambda: svids[AGENT])
+    server = tls.server_context(lambda: roots[AGENT], lambda: svids[TOOLS], AGENT.__eq__)
+    for context in (client, server):
+        context.set_alpn_protocols(["h2"])
+    assert connect()
+    for name, old in list(svids.items()):
+        new = self_signed(name)
+        roots[name] = new.chain[0]
+        assert svids[name] is old and not connect(), "the removed root is still trusted"
+        svids[name] = new
+        assert connect()

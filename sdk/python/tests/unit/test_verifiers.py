@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from jwt.algorithms import ECAlgorithm
 from mcp.server.mcpserver import MCPServer
 
-from chancery_sdk import AccessTokenVerifier, CannotVerifyError, InvalidTokenError, WitVerifier, _issuer_keys, _messages
+from chancery_sdk import AccessTokenVerifier, CannotVerifyError, InvalidTokenError, WitVerifier, _issuer_keys, _messages, revocations
 from chancery_sdk._proofs import proof_token
 from chancery_sdk.mcp import McpAuthMiddleware
 
@@ -138,7 +138,7 @@ async def test_verify_issuer_unreachable_uses_keys_for_a_limited_time(verifier, 
         ("", 400),
     ],
 )
-async def test_middleware_tool_scopes_decide_by_the_body(verifier, body, expected):
+async def test_middleware_tool_scopes_decide_by_the_body(verifier, monkeypatch, body, expected):
     async def app(scope, receive, send):
         assert (await receive())["body"] == body.encode() and valid not in repr(scope["user"].access_token)
         await send({"type": "http.response.start", "status": 204})
@@ -148,6 +148,7 @@ async def test_middleware_tool_scopes_decide_by_the_body(verifier, body, expecte
     middleware = McpAuthMiddleware(app, verifier, tool_scopes={"publish": ["publish"]}, max_body_bytes=200)
     async with httpx2.AsyncClient(transport=httpx2.ASGITransport(middleware), headers={"Authorization": f"bearer {valid}"}) as http:
         assert (await http.post(RESOURCE, content=body)).status_code == expected
+        monkeypatch.setattr(revocations, "_HOLD_SECONDS", 0.01)
         verifier._revocations._on_disconnect()
         assert (await http.post(RESOURCE, content=body)).status_code == 503
 
@@ -178,3 +179,17 @@ def test_wit_verify_replayed_or_odd_tokens_raises_invalid_token(rng):
         for pair in ((odd_wit, proof_token(KEY, odd_wit, RESOURCE)), (wit, odd_proof)):
             with pytest.raises(InvalidTokenError):
                 verify(*pair)
+
+
+async def test_verify_after_loss_of_the_agent_waits_for_its_return(verifier, monkeypatch):
+    for name in ("_HOLD_SECONDS", "_RECONNECT_SECONDS"):
+        monkeypatch.setattr(revocations, name, 600)
+    await verifier.verify(token())
+    verifier._revocations._on_disconnect()
+    verifying = asyncio.create_task(verifier.verify(token()))
+    await asyncio.wait([verifying], timeout=0.05)
+    assert not verifying.done()
+    revoked = [_messages.Revocation(id=AGENT, until=1 << 40)]
+    verifier._revocations._apply(_messages.WatchRevocationsResponse(current=True, revocations=revoked))
+    with pytest.raises(InvalidTokenError, match="revoked"):
+        await verifying
