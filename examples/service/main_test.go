@@ -1,0 +1,48 @@
+package main
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/go-jose/go-jose/v4"
+	"github.com/go-jose/go-jose/v4/jwt"
+	"github.com/spiffe/go-spiffe/v2/bundle/jwtbundle"
+)
+
+func TestRequireTokenAdmitsOnlyTheShop(t *testing.T) {
+	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	signer := must(jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: jose.JSONWebKey{Key: key, KeyID: "test"}}, nil))
+	keys := jwtbundle.New(shop.TrustDomain())
+	if err := keys.AddJWTAuthority("test", key.Public()); err != nil {
+		t.Fatal(err)
+	}
+	handler := requireToken(keys, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	for _, test := range []struct {
+		subject, audience string
+		status            int
+	}{
+		{"spiffe://example.org/shop", "orders", 200},
+		{"spiffe://example.org/blog", "orders", 403},
+		{"spiffe://example.org/shop", "payments", 401},
+	} {
+		claims := jwt.Claims{Subject: test.subject, Audience: jwt.Audience{test.audience}, Expiry: jwt.NewNumericDate(time.Now().Add(time.Minute))}
+		request, response := httptest.NewRequest("GET", "/", nil), httptest.NewRecorder()
+		request.Header.Set("Authorization", "Bearer "+must(jwt.Signed(signer).Claims(claims).Serialize()))
+		handler.ServeHTTP(response, request)
+		if response.Code != test.status {
+			t.Errorf("%v: status %d", test, response.Code)
+		}
+	}
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
