@@ -53,6 +53,7 @@ pub use local_verb::{
 };
 pub use verbs::backup::{BackupFull, BackupRecoveryKey, BackupVerify, save_state};
 pub use verbs::k8s::{K8sCreateSecret, K8sValidate};
+pub use verbs::reference::{Reference, ReferenceList, command_reference};
 pub use verbs::setup::{Init, Join, NodeFlags};
 use verbs::{
     agent, backup, bundle, cluster, completion, context, debug, department, entry, explain,
@@ -127,7 +128,7 @@ struct CommandLine {
 enum Noun {
     /// Runs a cluster and an agent on this machine, for learning and tests
     Dev(Dev),
-    /// Sets up the first server of a cluster, and starts it
+    /// Sets up the first server of a cluster, or restores a backup
     Init(Init),
     /// Invitations of servers, hosts, departments and administrators
     #[command(subcommand, after_help = "Example:\n  chancery invite server -count 2")]
@@ -140,8 +141,7 @@ enum Noun {
     SetAside(chancery_setup::SetAside),
     /// Shows whether all is well, or what is wrong and what to do
     #[command(
-        after_help = "Examples:\n  chancery status\n  chancery status -allContexts -check\n\n\
-        `chancery cluster status` is the long form."
+        after_help = "Examples:\n  chancery status\n  chancery status -verbose\n  chancery status -allContexts -check"
     )]
     Status(cluster::Status),
     /// The settings of all servers
@@ -175,7 +175,7 @@ enum Noun {
     Explain(explain::Explain),
     /// Serves read-only pages about clusters on this machine's loopback
     Console(console::Flags),
-    /// Join tokens
+    /// Join tokens; `invite host` replaces them
     #[command(
         subcommand,
         after_help = "Example:\n  chancery token generate -spiffeID spiffe://example.org/node"
@@ -184,7 +184,7 @@ enum Noun {
     /// Hosts: agents with their names, addresses and last contact
     #[command(subcommand, after_help = "Example:\n  chancery host list -offline")]
     Host(verbs::hosts::Verb),
-    /// Attested agents
+    /// Attested agents; `host` and `lock -host` replace most of it
     // `chancery-agent` is the manual page of another program.
     #[command(
         subcommand,
@@ -276,10 +276,7 @@ enum Noun {
     /// Replaces the authorities of all servers, also after their keys were stolen
     Rotate(verbs::rotate::Rotate),
     /// The authorities that sign for this trust domain; `rotate` replaces them
-    #[command(
-        subcommand,
-        after_help = "Example:\n  chancery localauthority x509 show"
-    )]
+    #[command(subcommand, after_help = "Example:\n  chancery localauthority list")]
     Localauthority(localauthority::Kind),
     /// The upstream authorities, which sign this trust domain's authorities
     #[command(
@@ -296,10 +293,10 @@ enum Noun {
     /// Information about the server
     #[command(subcommand, after_help = "Example:\n  chancery debug getinfo")]
     Debug(debug::Verb),
-    /// Asks the server whether it is healthy
+    /// Asks the server whether it is healthy, for probes; people use `status`
     Healthcheck(healthcheck::Healthcheck),
-    /// The cluster and its servers
-    #[command(subcommand, after_help = "Example:\n  chancery cluster status")]
+    /// Changes and repairs the cluster: its servers, its clock and its downstream clusters
+    #[command(subcommand, after_help = "Example:\n  chancery cluster remove 3")]
     Cluster(cluster::Verb),
     /// The servers of the cluster; `cluster` changes them
     #[command(subcommand, after_help = "Example:\n  chancery member list")]
@@ -319,10 +316,10 @@ enum Noun {
             chancery audit verify copy/ -checkpoints checkpoints.txt"
     )]
     Audit(audit::Verb),
-    /// Backup and restore of the cluster's state
+    /// Writes and verifies backups; `init -restore` restores one
     #[command(
         subcommand,
-        after_help = "Example:\n  chancery backup save -file /var/backups/chancery.backup"
+        after_help = "Example:\n  chancery backup full -directory /var/backups/chancery"
     )]
     Backup(backup::Verb),
     /// The token (HSM) that holds the authorities' keys
@@ -346,6 +343,9 @@ enum Noun {
     /// Writes the manual pages
     #[command(hide = true)]
     Man(man::Man),
+    /// Prints a reference of the manual, in Markdown
+    #[command(hide = true)]
+    Reference(Reference),
 }
 
 fn run(
@@ -396,7 +396,7 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
     match noun {
         Noun::Status(verb) => verb.run_short(host),
         Noun::Dev(flags) => LocalVerb::Dev(flags).run(host, run_local),
-        Noun::Init(verb) => LocalVerb::Init(verb).run(host, run_local),
+        Noun::Init(verb) => LocalVerb::from(verb).run(host, run_local),
         Noun::Invite(verb) => verb.run(host),
         Noun::Join(verb) => LocalVerb::Join(verb).run(host, run_local),
         Noun::SetAside(verb) => LocalVerb::SetAside(verb).run(host, run_local),
@@ -450,6 +450,7 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
         Noun::Version(verb) => verb.run(host),
         Noun::Completion(verb) => verb.run(host),
         Noun::Man(verb) => verb.run(),
+        Noun::Reference(verb) => LocalVerb::Reference(verb).run(host, run_local),
     }
 }
 
@@ -464,7 +465,8 @@ fn report(host: &mut Host<'_>, result: Result<(), CliError>) -> Exit {
             Exit::Failure
         }
         Err(error) => {
-            let _ = host.err(&format!("Error: {}\n", error.with_causes()));
+            let text = format!("Error: {}\n", error.with_causes());
+            let _ = host.err(&chancery_base::journal::last_error(&text));
             Exit::Failure
         }
     }

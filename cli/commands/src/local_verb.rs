@@ -49,7 +49,7 @@ pub enum LocalVerb {
     BackupFull(crate::BackupFull),
     /// `backup recovery-key`
     BackupRecoveryKey(crate::BackupRecoveryKey),
-    /// `backup restore`
+    /// `init -restore -config`
     BackupRestore(BackupRestore),
     /// `hsm init`
     HsmInit(HsmInit),
@@ -63,6 +63,8 @@ pub enum LocalVerb {
     K8sCreateSecret(crate::K8sCreateSecret),
     /// `migrate config`
     MigrateConfig(MigrateConfig),
+    /// `reference`
+    Reference(crate::Reference),
 }
 
 impl LocalVerb {
@@ -182,7 +184,7 @@ pub struct ClusterRecover {
 /// Flags of the verbs that read a backup file.
 #[derive(Debug, Args)]
 pub struct BackupFile {
-    /// Backup file; - reads standard input. For verify and restore, also the address of an object store
+    /// Backup file; - reads standard input. To verify or restore it, also the address of an object store
     #[arg(long, value_name = "FILE")]
     pub file: PathBuf,
     /// Output format

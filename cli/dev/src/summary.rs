@@ -169,7 +169,7 @@ fn commands(setup: &Setup) -> [String; 3] {
         0 => "entry show",
         _ => "cluster children",
     };
-    let status = format!("{server} cluster status");
+    let status = format!("{server} status");
     [svid, format!("{server} {second}"), status]
 }
 

@@ -13,9 +13,9 @@ production: false
 # Default: port 443 of admin.ingress.host, if that Ingress is enabled.
 externalAddress: ""
 
-# Attaches the servers to a parent cluster: docs/guides/kubernetes/department.md.
+# Attaches the servers to a parent cluster: docs/reference/helm-chart.md#a-departments-cluster.
 department:
-  # Secret with the key `enrolment.json`, from `chancery department enrol` at the parent.
+  # Secret with the key `enrolment.json`, from `chancery invite department NAME -write -` at the parent.
   existingSecret: ""
   # The department's prefix, such as /shop. Required unless it is isolated.
   prefix: ""
@@ -48,7 +48,7 @@ image:
   pullSecrets: []
 
 server:
-  # false: the servers are elsewhere. See docs/guides/kubernetes/agents-only.md.
+  # false: the servers are elsewhere. See docs/reference/helm-chart.md#agents-only.
   enabled: true
   # 3, 5 or 7.
   replicas: 3
@@ -89,7 +89,7 @@ server:
     type: ClusterIP
     annotations: {}
   # A server admits 12,000 connections for each GiB of its limit of memory, or of the node's memory without a limit.
-  # Raise the request by 64 MiB for each 1,000 hosts of a server: docs/reference/pacing.md#connections.
+  # Raise the request by 64 MiB for each 1,000 hosts of a server: docs/reference/limits.md#connections.
   resources:
     requests: {cpu: 100m, memory: 256Mi}
   # Default: prefer different nodes and zones.
@@ -152,6 +152,31 @@ admin:
   # Who may connect, as in a NetworkPolicy. Default: everybody.
   from: []
 
+# The CA of an Istio mesh, behind the Service RELEASE-istio: docs/guides/kubernetes/istio.md. It needs no agents.
+istio:
+  enabled: false
+  # istiod's namespace, which must exist.
+  namespace: istio-system
+  # The revisions of istiod besides the default one, such as [canary].
+  revisions: []
+  # Istio's value global.multiCluster.clusterName.
+  clusterID: Kubernetes
+  # For ambient mode: ["istio-system:ztunnel"]. These service accounts get the certificates of the pods on their node.
+  nodeProxies: []
+  # Creates ClusterSPIFFEIDs for the pods with a proxy, and with nodeProxies for those in ambient mode. false: you write the rules.
+  createRules: true
+  # The longest lifetime of a proxy's certificate. A new root waits this long before it signs.
+  maxTTL: 1h
+  # Writes the ConfigMaps istio-ca-root-cert and the Secret istiod-tls. Set it to false while istiod's own CA runs.
+  publish: true
+  # A label selector for the namespaces that get that ConfigMap, such as istio-injection=enabled. Default: all.
+  namespaceSelector: ""
+  # More roots in PEM that only the mesh's proxies trust, while a mesh moves from another CA.
+  extraRoots: ""
+  service: {type: ClusterIP, port: 443, annotations: {}}
+  # Who may connect, as in a NetworkPolicy. Default: everybody.
+  from: []
+
 # Labels that become selectors of agents.
 nodeAttestation:
   allowedNodeLabelKeys: []
@@ -167,6 +192,10 @@ registrar:
   enforceDepartments: false
   # SPIFFE IDs to which custom resources may give `admin` or `downstream`.
   privilegedIDs: []
+  # The claims, subject fields and IP addresses that custom resources may set, such as groups=payments-*, OU=payments and 10.1.0.0/16.
+  allowedClaims: []
+  allowedSubjectFields: []
+  allowedIPRanges: []
   # Regular expressions. The namespaces of the servers and the agents are always ignored.
   ignoreNamespaces: ["^kube-system$", "^kube-public$"]
 
@@ -190,7 +219,7 @@ agent:
   # Folder on each node that workloads mount, and the name of the socket in it.
   socketDir: /run/chancery-agent/public
   socketName: api.sock
-  # Other names of the socket in that folder. Istio uses `socket`.
+  # Other names of the socket in that folder. Istio uses `socket` by default.
   socketAliases: [api.sock, spire-agent.sock, socket]
   # An init container waits until no other agent listens there, gives the folder to the agent's user, and creates the aliases.
   prepareSocketDir: true
@@ -270,7 +299,7 @@ backup:
 
 # Replaces a cluster that has lost its majority or its data: docs/runbooks/recovery-on-kubernetes.md.
 recovery:
-  # The cluster to replace, from `chancery cluster status`. Servers of any other cluster ignore these values.
+  # The cluster to replace, from `chancery status -verbose`. Servers of any other cluster ignore these values.
   clusterID: ""
   # Number of the pod that recovers or restores: 0, 1 or 2.
   pod: 0
@@ -297,7 +326,7 @@ networkPolicy:
   extraIngress: []
 
 monitoring:
-  # PodMonitors and a PrometheusRule, for servers and agents.
+  # PodMonitors for servers and agents, and a PrometheusRule.
   prometheusOperator: false
   # The tlsConfig of each PodMonitor, if server.config or agent.config has metrics.tls.
   tlsConfig: {server: {}, agent: {}}
@@ -305,7 +334,7 @@ monitoring:
   grafanaDashboard: false
   # Labels by which Prometheus selects these objects.
   labels: {}
-  # Where the folder docs/ or the site of `make docs` is published, for the runbook links of alerts.
+  # Where the folder docs/ or the site of `make docs` is published. Unless this is a URL, alerts have no runbook links.
   docsUrl: docs
 
 # More objects for the release. A map is used as it is; a string is a Helm template.

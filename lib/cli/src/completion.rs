@@ -8,6 +8,7 @@
 use clap::{Command, ValueEnum};
 use clap_complete::{Generator, aot};
 
+use crate::man::visible_subcommands;
 use crate::{Flags, fish};
 
 /// Shells with a completion script.
@@ -30,14 +31,15 @@ pub fn completion(mut command: Command, shell: Shell, flags: Flags) -> String {
             command.build();
             fish::script(&command, flags)
         }
-        (Shell::Bash, Flags::TwoDashes) => bash(command, &name),
-        (Shell::Bash, Flags::OneDash) => bash_with_one_dash(&bash(command, &name)),
-        (Shell::Zsh, Flags::TwoDashes) => generate(aot::Zsh, command, &name),
-        (Shell::Zsh, Flags::OneDash) => zsh_with_one_dash(&generate(aot::Zsh, command, &name)),
+        (Shell::Bash, Flags::TwoDashes) => bash(&command, &name),
+        (Shell::Bash, Flags::OneDash) => bash_with_one_dash(&bash(&command, &name)),
+        (Shell::Zsh, Flags::TwoDashes) => generate(aot::Zsh, &command, &name),
+        (Shell::Zsh, Flags::OneDash) => zsh_with_one_dash(&generate(aot::Zsh, &command, &name)),
     }
 }
 
-fn generate(generator: impl Generator, mut command: Command, name: &str) -> String {
+fn generate(generator: impl Generator, command: &Command, name: &str) -> String {
+    let mut command = without_hidden_commands(command);
     command.set_bin_name(name);
     command.build();
     let mut script = Vec::new();
@@ -47,9 +49,28 @@ fn generate(generator: impl Generator, mut command: Command, name: &str) -> Stri
     String::from_utf8(script).expect("completion scripts are UTF-8")
 }
 
+/// `clap_complete` also offers hidden commands, and clap cannot remove one. So this copies the others.
+fn without_hidden_commands(command: &Command) -> Command {
+    if !command.has_subcommands() {
+        return command.clone();
+    }
+    // clap keeps only static text. The process ends after it has printed the script.
+    let kept = |text: &str| &*text.to_owned().leak();
+    let mut copy = Command::new(kept(command.get_name()))
+        .about(command.get_about().cloned().unwrap_or_default())
+        .disable_help_subcommand(command.is_disable_help_subcommand_set())
+        .args(command.get_arguments().cloned())
+        .groups(command.get_groups().cloned())
+        .subcommands(visible_subcommands(command).map(without_hidden_commands));
+    if let Some(version) = command.get_version() {
+        copy = copy.version(kept(version));
+    }
+    copy
+}
+
 /// `clap_complete` 4.6 mixes up its labels if the program's name contains a dash, so the real name
 /// is only used where the script is registered.
-fn bash(command: Command, name: &str) -> String {
+fn bash(command: &Command, name: &str) -> String {
     let plain = name.replace('-', "_");
     generate(aot::Bash, command, &plain).replace(
         &format!(" -o default {plain}\n"),
@@ -116,7 +137,8 @@ mod tests {
                     .help("It's the ID [x]"),
             )
             .arg(Arg::new("mode").long("mode").value_parser(["one", "two"]));
-        let entry = Command::new("entry").subcommand(create);
+        let hidden = Command::new("conceal").hide(true);
+        let entry = Command::new("entry").subcommands([create, hidden]);
         Command::new("some-program").subcommand(entry)
     }
 
@@ -141,6 +163,15 @@ mod tests {
     fn bash_completes_verbs() {
         assert_eq!(offered(Flags::OneDash, &["ent"]), ["entry"]);
         assert_eq!(offered(Flags::OneDash, &["entry", "c"]), ["create"]);
+    }
+
+    #[test]
+    fn scripts_leave_out_hidden_commands() {
+        for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
+            let script = completion(command(), shell, Flags::OneDash);
+            assert!(script.contains("create"), "{script}");
+            assert!(!script.contains("conceal"), "{script}");
+        }
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub struct SetupFlags {
     pub(crate) dir: Option<PathBuf>,
     /// Only checks, and prints what it would do
     #[arg(long = "dryRun")]
-    pub(crate) dry_run: bool,
+    pub dry_run: bool,
     /// How long to keep trying to reach the cluster, and to wait until the service serves; 0s does not wait
     #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = chancery_cli::duration)]
     pub(crate) wait: Duration,

@@ -16,7 +16,7 @@ const REPORTED_FOR: Duration = Duration::from_secs(600);
 pub fn report_refusal(closed: &ClosedOrigin, host: &str) -> String {
     let origin = closed.origin.describe();
     let (state, command) = match closed.is_ban {
-        true => ("banned", "chancery agent list -banned true"),
+        true => ("banned", "chancery host list -banned"),
         false => ("locked", "chancery lock list"),
     };
     ORIGIN_CLOSED.note_for(

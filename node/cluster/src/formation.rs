@@ -115,7 +115,7 @@ pub enum FormationError {
     /// Every member that the token names has another key now.
     #[error(
         "the node token is no longer valid: cluster {cluster_id} was restored or recovered since, or its servers were \
-         replaced; create another with chancery cluster token"
+         replaced; run `chancery invite server` on a member, and `chancery join` here"
     )]
     OutdatedToken {
         /// Cluster that the token is for.

@@ -26,7 +26,7 @@ const UNHEARD: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this node belongs to cluster {ours}, which was restored or recovered as cluster {theirs}; {peer} is a member of \
-     the new cluster. If chancery cluster status confirms that there, the node cannot return with this data \
+     the new cluster. If chancery status confirms that there, the node cannot return with this data \
      directory: run chancery cluster rejoin -yes and let the node join again under a new id"
 )]
 pub struct LeftBehind {

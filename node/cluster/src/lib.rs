@@ -47,6 +47,7 @@ pub mod progress;
 pub mod propose;
 mod quorum_loss;
 pub mod regions;
+mod remedies;
 mod report;
 mod role_changes;
 mod rollback;
@@ -800,7 +801,7 @@ impl Consensus {
         let leader = self.leadership().leader;
         if leader == Some(self.me()) || to.is_some_and(|to| leader != Some(to)) {
             return Err(Status::unavailable(
-                "the other node did not take over in time; run `chancery cluster status`",
+                "the other node did not take over in time; run `chancery status`",
             ));
         }
         Ok(())

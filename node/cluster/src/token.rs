@@ -52,7 +52,7 @@ pub enum TokenError {
     Prefix,
     /// Characters are missing or changed.
     #[error(
-        "it is damaged; copy it again completely, or create another with `chancery cluster token`"
+        "it is damaged; copy it again completely, or run `chancery invite server` on a member, and `chancery join` here"
     )]
     Damaged,
 }

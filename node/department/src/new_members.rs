@@ -51,7 +51,7 @@ pub(crate) fn waiting(directory: &Directory, report: &ClusterReport) -> Option<S
     let step = locked_warning(directory, name)
         .or(suspension)
         .unwrap_or_else(|| {
-            format!("run `chancery department enrol {name} -member {ids} -write -`")
+            format!("run `chancery invite department {name} -member {ids} -write -`")
         });
     Some(format!(
         "department {name} waits for the admission of node {ids}: {step}"

@@ -22,18 +22,25 @@ pub(super) fn read(
     own: Option<&TrustDomain>,
     upstream: &mut Option<Settings>,
     overrides: &crate::Overrides,
+    has_mesh: bool,
 ) -> Option<IsolatedParent> {
     #[rustfmt::skip]
     let prefix = file.optional("upstream.department_prefix", text(255), "any",
         "Prefix of this cluster's department, such as `/shop`. The server refuses to start with the enrolment of another department, because the cluster would belong to that one for good.");
     #[rustfmt::skip] let path = file.optional(KEY, path(), "none",
-        "File that `chancery department enrol` wrote at the parent ([departments](reference/departments.md#a-cluster-of-its-own)). It replaces `upstream.authority` and `upstream.parent`; an isolated department may have another upstream CA beside it. Keep the file.")?;
+        "File that `chancery join` wrote, or `chancery invite department NAME -write FILE` at the parent ([departments](runbooks/downstream-clusters.md#enrolment-files)). It replaces `upstream.authority` and `upstream.parent`; an isolated department may have another upstream CA beside it. Keep the file.")?;
     let conflict = format!("cannot be combined with {KEY}, which names the parent; remove it");
     if matches!(upstream, Some(Settings::Parent(_))) {
         file.report("upstream.authority", conflict);
         return None;
     }
+    let check_mesh = |file: &mut ConfigFile, prefix: &str| {
+        if has_mesh {
+            file.check("istio.clusters", chancery_istio::check_department(prefix));
+        }
+    };
     if overrides.skips_enrolment {
+        check_mesh(file, prefix.as_deref().unwrap_or_default());
         return None;
     }
     let enrolment = file.check(KEY, Enrolment::read(&path))?;
@@ -41,9 +48,10 @@ pub(super) fn read(
         prefix.filter(|wanted| !enrolment.prefix.is_empty() && *wanted != enrolment.prefix)
     {
         let (name, found) = (&enrolment.department, &enrolment.prefix);
-        file.report(KEY, format!("is the enrolment of department {name} with the prefix {found}, but upstream.department_prefix is {wanted}; get the right one with `chancery department enrol`"));
+        file.report(KEY, format!("is the enrolment of department {name} with the prefix {found}, but upstream.department_prefix is {wanted}; get the right one with `chancery invite department NAME -write FILE`"));
         return None;
     }
+    check_mesh(file, &enrolment.prefix);
     if own?.as_str() != enrolment.trust_domain {
         let (name, wanted) = (&enrolment.department, &enrolment.trust_domain);
         file.report(

@@ -268,6 +268,11 @@ impl Config {
         environment::check(self)
     }
 
+    /// Longest lifetime of the certificates of Istio's proxies, in seconds; 0 without a mesh.
+    pub fn proxy_seconds(&self) -> u32 {
+        self.istio.as_ref().map_or(0, |istio| istio.max_ttl)
+    }
+
     /// Lifetimes and intervals that are too long for `issuance.ca_ttl`. A server starts with them.
     pub fn lifetime_warnings(&self) -> Vec<Problem> {
         let mut problems = lifetimes::check(&self.issuance);
@@ -316,8 +321,8 @@ impl Config {
         }
         Some(format!(
             "does not include this node, whose peer.advertise is {own}, and it belongs to no cluster yet. To add it to \
-             the cluster of the listed nodes, run `chancery cluster token` on one of them, save the output on this \
-             server, and name the file in cluster.join_token_file; the list can stay as it is. To form a new cluster, \
+             the cluster of the listed nodes, run `chancery invite server` on one of them, and `chancery join` on this \
+             server; the list can stay as it is. To form a new cluster, \
              list {own} on every node"
         ))
     }

@@ -26,7 +26,9 @@ use super::checked::{
 };
 use super::keys::{self, Keys};
 use super::raw::RawWeb;
-use super::{Defaults, defaults, enrolment, kubernetes, node_attestors, schema, upstream, web};
+use super::{
+    Defaults, defaults, enrolment, kubernetes, lifetimes, node_attestors, schema, upstream, web,
+};
 
 /// Longest path of a Unix socket on Linux, in bytes.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
@@ -71,7 +73,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     let ratelimit = ratelimit::read(file);
     let pacing = Pacing {
         waiting_max: file.or("pacing.waiting_max", integer(1, 1_000_000), "20000",
-            "Most SVIDs that may wait to be signed, for each of: renewals of agents, SVIDs of workloads, attestations. Further calls are refused, with the time after which to retry ([overload](reference/pacing.md))."),
+            "Most SVIDs that may wait to be signed, for each of: renewals of agents, SVIDs of workloads, attestations. Further calls are refused, with the time after which to retry ([overload](reference/limits.md#overload))."),
         renewal_window: RenewalWindow {
             share_percent: file.or("pacing.renewal_share", integer(1, 100), "25",
                 "Percentage of this server's signing capacity that agents may use to replace the SVIDs of a tainted authority."),
@@ -104,7 +106,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     let audit = chancery_audit::Settings::read(file, data_dir.as_deref(), margin);
     let issuance = issuance(file, defaults);
     let return_within = file.optional("agents.return_within", duration(Duration::ZERO, 365 * DAY), "`\"720h\"`; without an upstream CA, at most half of `issuance.ca_ttl` ([defaults](reference/configuration.md#defaults))",
-        "For this long after its SVID has expired, `chancery-agent` may [return](guides/agent/return.md) with the key of that SVID, without a new join token. `\"0s\"`: never. Set the same value on every server.");
+        "For this long after its SVID has expired, `chancery-agent` may [return](guides/hosts.md#hosts-return-after-an-outage) with the key of that SVID, without a new join token. `\"0s\"`: never. Set the same value on every server.");
     let agents = Agents {
         return_within: 0,
         prune_expired_for: file.optional("agents.prune_expired_for", duration(SECOND, 3_653 * DAY), "agents are not pruned",
@@ -116,20 +118,23 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     };
     let keys = keys::read(file, data_dir.as_deref(), &plugins);
     let node_attestors = node_attestors::read(file, defaults);
-    let kubernetes = kubernetes::read(file, trust_domain.as_ref(), peer_advertise.as_ref(), &cluster);
+    let (kubernetes, istio) = kubernetes::read(file, trust_domain.as_ref(), peer_advertise.as_ref(), &cluster);
     let backup = super::backup::read(file);
     let recovery = super::recovery::read(file, &cluster);
     let sign_in = chancery_sign_in::Settings::read(file);
     let mut upstream = upstream::read(file, keys.as_ref(), &plugins);
-    let isolated_parent = enrolment::read(file, trust_domain.as_ref(), &mut upstream, overrides);
+    let isolated_parent = enrolment::read(file, trust_domain.as_ref(), &mut upstream, overrides, istio.is_some());
     let issuance = issuance(file, keys.as_ref(), upstream.as_ref());
     let return_within = return_within.unwrap_or(defaults.return_within(upstream.is_none().then_some(issuance.ca_ttl)));
     let agents = Agents { return_within: u32::try_from(return_within.as_secs()).unwrap_or(u32::MAX), ..agents };
+    if let (Some(istio), None) = (&istio, &upstream) {
+        file.problems.extend(lifetimes::check_proxies(issuance.ca_ttl, istio.max_ttl));
+    }
     let platforms = chancery_platform::Platform::read_all(file, issuance.jwt_issuer.as_deref(), &sign_in);
     let metrics = file.optional("metrics.address", bind(), "no listener",
-        "Address that serves `/metrics` over HTTP, or over HTTPS with `[metrics.tls]`. May be the same as `health.address`.");
+        "Address that serves `/metrics` over HTTP, or over HTTPS with `[metrics.tls]`. May have the port of `health.address`, if it is the same address or a wildcard.");
     let spire_metric_names = file.or("metrics.spire_names", boolean(), "true",
-        "Also serves metrics under SPIRE's names, as far as SPIRE has them ([list](reference/telemetry.md#spires-names)).");
+        "Also serves metrics under SPIRE's names, as far as SPIRE has them ([list](reference/telemetry.md#metrics-under-spires-names)).");
     let metrics_tls = MetricsTlsSettings::read(file, path, metrics.is_some());
     let health = file.optional("health.address", bind(), "no listener",
         "Address that serves health checks over HTTP. May be the same as `metrics.address`.");
@@ -140,13 +145,14 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
             "Path of the readiness check: whether this server can issue SVIDs."),
     };
     check_health_paths(file, &health_paths);
-    check_listeners(file, api_address, peer_address, metrics, health);
     let others = [
         ("api.address", Some(api_address)),
         ("peer.address", Some(peer_address)),
         ("metrics.address", metrics),
         ("health.address", health),
+        ("istio.address", istio.as_ref().and_then(|istio| istio.address)),
     ];
+    check_listeners(file, &others);
     let raw = file.table(schema::WEB).try_into();
     let web = file.check("", raw).map(|raw: RawWeb| {
         let issuer = issuance.jwt_issuer.as_deref();
@@ -181,6 +187,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
         keys: keys?,
         node_attestors,
         kubernetes,
+        istio,
         backup,
         recovery,
         upstream,
@@ -204,21 +211,21 @@ fn api(file: &mut ConfigFile, listen: SocketAddr, defaults: Defaults) -> Option<
         "Address at which agents and other servers reach `api.address`. Servers and Chancery's agents learn it from the cluster.");
     let advertise = advertised(file, "api", listen, advertise);
     let external_address = file.optional("api.external_address", address(), "none",
-        "Address at which clients in other networks reach the cluster, such as a load balancer that passes TLS through. Invitations and enrolments name it [instead of the servers](reference/invitations.md#addresses).");
+        "Address at which clients in other networks reach the cluster, such as a load balancer that passes TLS through. Invitations and enrolments name it [instead of the servers](getting-started/production.md#addresses).");
     let admin_socket = file.optional("api.admin_socket", path(), "`\"/run/chancery/api.sock\"` ([defaults](reference/configuration.md#defaults))",
         "Unix socket for administration (mode 0770). Its directory and all parent directories must belong to root or the server's user. Below a directory that everybody can write to, such as `/tmp`, `chancery` commands accept only a server that runs as root or as the caller.");
     let admin_socket = admin_socket.unwrap_or_else(|| defaults.admin_socket().into());
     check_socket(file, &admin_socket);
     let limits = AgentPortLimits {
         max_connections: file.optional("api.max_connections", integer(1, 1_000_000), "derived from memory and open files",
-            "Most open [connections](reference/pacing.md#connections) on the agent port. Above it, hosts are refused; administrators and the servers of departments use a reserve. The limit of open files bounds this value too."),
+            "Most open [connections](reference/limits.md#connections) on the agent port. Above it, hosts are refused; administrators and the servers of departments use a reserve. The limit of open files bounds this value too."),
         derived_connections_min: defaults.derived_connections_min(),
         max_connections_per_source: file.optional("api.max_connections_per_source", integer(1, 1_000_000), "2000, not counting attested agents",
-            "Most open connections from one IP address. If it is set, agents behind the same NAT share it. An IPv6 /64 has [a larger limit](reference/pacing.md#rate-limits)."),
+            "Most open connections from one IP address. If it is set, agents behind the same NAT share it. An IPv6 /64 has [a larger limit](reference/limits.md#rate-limits)."),
         max_anonymous_connections_per_source: file.or("api.max_anonymous_connections_per_source", integer(1, 1_000_000), "200",
             "Most of these connections without a client certificate: agents that attest, and clients that read the bundle. At most `api.max_connections_per_source`."),
         max_memory: file.optional("api.max_memory_mib", integer(0, 1_048_576), "90 % of the memory; no limit if `api.max_connections` is set",
-            "Memory of this process, in MiB, above which new agents are refused. 64 agents are always accepted, and a new agent may replace one that disconnected. This bounds memory when many agents connect at once ([memory](reference/pacing.md#memory)). 0: no limit.")
+            "Memory of this process, in MiB, above which new agents are refused. 64 agents are always accepted, and a new agent may replace one that disconnected. This bounds memory when many agents connect at once ([memory](reference/limits.md#memory)). 0: no limit.")
             .map(|mib: u64| mib << 20),
         max_handshakes: file.or("api.max_handshakes", integer(1, 10_000), "256",
             "Most TLS handshakes at a time, counted from the client's first byte; others wait."),
@@ -227,7 +234,7 @@ fn api(file: &mut ConfigFile, listen: SocketAddr, defaults: Defaults) -> Option<
         handshake_timeout: file.or("api.handshake_timeout", duration(Duration::from_millis(100), MINUTE), "\"10s\"",
             "Time limit for the client for each of: its first byte, including a PROXY header; its TLS handshake; its first HTTP/2 frame. Time in the queue for handshakes does not count; a connection may wait there for a minute before its handshake and for another during it."),
         max_connection_age: file.or("api.max_connection_age", duration(SECOND, DAY), "\"3m\"",
-            "Age at which the server asks a client to reconnect (GOAWAY), varied by 10 % so that clients do not all reconnect together. The stream of `chancery-agent` [keeps its connection](reference/agent.md#connections) for up to 20 times as long."),
+            "Age at which the server asks a client to reconnect (GOAWAY), varied by 10 % so that clients do not all reconnect together. The stream of `chancery-agent` [keeps its connection](contributing/agent.md#connections) for up to 20 times as long."),
         connection_drain: file.or("api.connection_drain", duration(Duration::ZERO, 10 * MINUTE), "\"30s\"",
             "Time that running calls have to finish after GOAWAY; then the connection is closed."),
     };
@@ -240,11 +247,11 @@ fn api(file: &mut ConfigFile, listen: SocketAddr, defaults: Defaults) -> Option<
 fn cluster(file: &mut ConfigFile) -> Cluster {
     let cluster = Cluster {
         peers: file.or("cluster.peers", addresses(7), "[]",
-            "`peer.advertise` of every server that forms the new cluster, including this one; an odd number, and the same list on each server. Empty: the server waits for `chancery cluster init` or joins with a token."),
+            "`peer.advertise` of every server that forms the new cluster, including this one; an odd number, and the same list on each server. Empty: the server waits for `chancery init` or joins with a token."),
         secret_file: file.optional("cluster.secret_file", path(), "required if `cluster.peers` has more than one server",
             "File with the shared secret (at least 16 bytes) by which the listed servers authenticate each other when they form the cluster."),
-        join_token_file: file.optional("cluster.join_token_file", path(), "none: the server forms a cluster by `cluster.peers` or `chancery cluster init`",
-            "File with a token from `chancery cluster token`. Read only while this server belongs to no cluster."),
+        join_token_file: file.optional("cluster.join_token_file", path(), "none: the server forms a cluster by `cluster.peers` or `chancery init`",
+            "File to which `chancery join` writes the token that admits this server. Read only while this server belongs to no cluster."),
         auto_promote: file.or("cluster.auto_promote", boolean(), "true",
             "Promotes this server to a voter after it has joined and caught up, as soon as that gives an odd number of voters. `false`: it stays a learner until `chancery cluster promote`."),
         leader_region: file.optional("cluster.leader_region", text(63), "none: any voter may lead",
@@ -275,9 +282,9 @@ fn issuance(
     defaults: Defaults,
 ) -> impl FnOnce(&mut ConfigFile, Option<&Keys>, Option<&Upstream>) -> Issuance + use<> {
     let mode: Option<String> = file.optional("issuance.mode", one_of(&["direct", "intermediate"]), "`\"direct\"`",
-        "Which key signs X.509-SVIDs. `direct`: the authority's key. `intermediate`: a short-lived CA key in each server's memory, so that servers can sign X.509-SVIDs while the HSM is unavailable ([issuance modes](concepts/authorities.md#issuance-modes)). Used when the cluster is created; later change it with `chancery issuance mode`.");
+        "Which key signs X.509-SVIDs. `direct`: the authority's key. `intermediate`: a short-lived CA key in each server's memory, so that servers can sign X.509-SVIDs while the HSM is unavailable ([issuance modes](guides/keys.md#issuance-modes)). Used when the cluster is created; later change it with `chancery issuance mode`.");
     let authority_scope: Option<String> = file.optional("issuance.authority_scope", one_of(&["shared", "per-node"]), "`\"shared\"`; with a plugin that lacks `keys.plugin.shared`, `\"per-node\"`",
-        "`shared`: all servers use the same authorities; they copy keys in files or memory to each other, and all reach the same HSM or plugin. `per-node`: each server has its own ([authority scope](concepts/authorities.md#authority-scope)). Used when the cluster is created; later change it with `chancery localauthority migrate`.");
+        "`shared`: all servers use the same authorities; they copy keys in files or memory to each other, and all reach the same HSM or plugin. `per-node`: each server has its own ([authority scope](guides/keys.md#authority-scope)). Used when the cluster is created; later change it with `chancery localauthority migrate`.");
     let intermediate_ttl = file.optional("issuance.intermediate_ttl", duration(5 * SECOND, 7 * DAY), "`\"24h\"`, or a sixth of `issuance.ca_ttl` if that is shorter",
         "Lifetime of a server's intermediate CA, which is renewed after 40 to 50 % of it. At most 168h and a sixth of `issuance.ca_ttl`.");
     let agent_ttl = file.or("issuance.agent_ttl", duration(5 * SECOND, 30 * DAY), "\"1h\"",
@@ -295,17 +302,19 @@ fn issuance(
     let ca_key_type = file.or("issuance.ca_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "\"ec-p256\"",
         "Key type of new authorities. For JWT authorities, `issuance.jwt_key_type` can name another one. A change applies from the next authority. Set the same value on every server, because the server that creates a key uses its own configuration.");
     let intermediate_key_type = file.or("issuance.intermediate_key_type", one_of(&["ec-p256", "ec-p384"]), "\"ec-p256\"",
-        "[Key type](reference/key-types.md) of this server's intermediate CA. Set the same value on every server.");
+        "[Key type](guides/keys.md#key-types) of this server's intermediate CA. Set the same value on every server.");
     let jwt_key_type = file.optional("issuance.jwt_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "`issuance.ca_key_type`",
-        "Key type of new JWT authorities, which decides whether JWT-SVIDs are signed with ES256, ES384 or RS256. Some relying parties, such as Microsoft Entra ID, accept RS256 only. A change applies from the next JWT authority ([change it](reference/oidc.md#key-type)). Set the same value on every server.");
+        "Key type of new JWT authorities, which decides whether JWT-SVIDs are signed with ES256, ES384 or RS256. Some relying parties, such as Microsoft Entra ID, accept RS256 only. A change applies from the next JWT authority ([change it](guides/oidc.md#key-type)). Set the same value on every server.");
     let jwt_issuer: Option<String> = file.optional("issuance.jwt_issuer", text(2_048), "no `iss` claim",
         "`iss` claim of JWT-SVIDs; for OIDC discovery, the provider's URL.");
+    let unique_subjects: Option<bool> = file.optional("issuance.unique_subjects", boolean(), "`true` ([defaults](reference/configuration.md#defaults))",
+        "Whether an X.509-SVID without a common name has its SPIFFE ID as `UID` in its [subject](guides/claims.md#subjects). Without that, all such SVIDs have the same subject.");
     let always_answer_polls = file.or("issuance.always_answer_polls", boolean(), "false",
         "Whether a server without a quorum answers the polls of SPIRE's agents even if a majority may run elsewhere. They then keep renewing X.509-SVIDs, but a server that is cut off can give them deleted entries and revoked keys again.");
     let disable_jwt_svids = file.or("issuance.disable_jwt_svids", boolean(), "false",
         "Disables JWT-SVIDs: requests for them are refused, and no JWT authority is created. Must be the same on every server.");
     let enable_wit_svids = file.or("issuance.enable_wit_svids", boolean(), "false",
-        "Issues [WIT-SVIDs](reference/wit.md), with authorities of their own. Experimental: the standard may change. Must be the same on every server.");
+        "Issues [WIT-SVIDs](guides/agent/wit.md), with authorities of their own. Experimental: the standard may change. Must be the same on every server.");
     let default_wit_svid_ttl = file.or("issuance.default_wit_svid_ttl", duration(5 * SECOND, 30 * DAY), "\"1h\"",
         "Lifetime of a WIT-SVID if its entry sets none.");
     let wit_key_type = file.optional("issuance.wit_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "`issuance.ca_key_type`",
@@ -313,11 +322,11 @@ fn issuance(
     let wit_issuer = file.optional("issuance.wit_issuer", text(2_048), "no `iss` claim",
         "`iss` claim of WIT-SVIDs. Those of a swarm have the swarm's issuer.");
     let enable_wags = file.or("issuance.enable_wags", boolean(), "false",
-        "Issues Workload Authorization Grants for [swarms](reference/swarms.md), with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Experimental: the draft may change. Must be the same on every server.");
+        "Issues Workload Authorization Grants for [swarms](guides/swarms.md#template), with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Experimental: the draft may change. Must be the same on every server.");
     let enable_access_tokens = file.or("issuance.enable_access_tokens", boolean(), "false",
-        "Issues [OAuth access tokens](reference/access-tokens.md) for swarms, with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Must be the same on every server.");
+        "Issues [OAuth access tokens](guides/mcp-clients.md#the-token) for swarms, with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Must be the same on every server.");
     let user_issuer_ca_file = file.optional("issuance.user_issuer_ca_file", path(), "the system's CAs",
-        "PEM file with the CA certificates of the [identity providers of swarms](reference/access-tokens.md#the-identity-provider). Restart the server after a change.");
+        "PEM file with the CA certificates of the [identity providers of swarms](guides/mcp-clients.md#the-identity-provider). Restart the server after a change.");
     let ca_subject = ca_subject(file);
     let mode = mode.map(|mode| match &*mode {
         "intermediate" => IssuanceMode::Intermediate,
@@ -372,6 +381,7 @@ fn issuance(
             ca_key_type,
             jwt_key_type: jwt_key_type.unwrap_or(ca_key_type),
             jwt_issuer,
+            unique_subjects: unique_subjects.unwrap_or(defaults.unique_subjects()),
             disable_jwt_svids,
             enable_wit_svids,
             default_wit_svid_ttl,
@@ -424,24 +434,13 @@ fn advertised(
     Some(advertise.unwrap_or_else(|| bind.into()))
 }
 
-fn check_listeners(
-    file: &mut ConfigFile,
-    api: SocketAddr,
-    peer: SocketAddr,
-    metrics: Option<SocketAddr>,
-    health: Option<SocketAddr>,
-) {
-    let all = [
-        ("api.address", Some(api)),
-        ("peer.address", Some(peer)),
-        ("metrics.address", metrics),
-        ("health.address", health),
-    ];
+fn check_listeners(file: &mut ConfigFile, all: &[(&str, Option<SocketAddr>)]) {
     for (at, &(path, address)) in all.iter().enumerate() {
         for &(other, taken) in &all[..at] {
             // One listener serves both.
-            let is_shared = other == "metrics.address" && address == taken;
-            let both = address.zip(taken).filter(|_| !is_shared);
+            let both = address.zip(taken).filter(|&(address, taken)| {
+                other != "metrics.address" || !chancery_config::receives(taken, address)
+            });
             if let Some(why) =
                 both.and_then(|(address, taken)| port_conflict(address, other, taken))
             {

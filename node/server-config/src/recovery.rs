@@ -59,12 +59,12 @@ pub(super) fn read(file: &mut ConfigFile, cluster: &Cluster) -> Option<Recovery>
     super::backup::check_address(file, "recovery.backup_address", backup_address.as_deref());
     let recovery_key_file = file.optional("recovery.recovery_key_file", path(), "none", "File with the recovery key, for a full backup.");
     let new_recovery_key_file = file.optional("recovery.new_recovery_key_file", path(), "none",
-        "If the recovery key was replaced after the backup: file with the current key, as `backup restore -newRecoveryKeyFile`. The file must exist.");
-    let stolen_cluster = file.optional("recovery.stolen_cluster", text(64), "none", "Continues although the cluster with this ID still runs, as `backup restore -stolenCluster` does.");
+        "If the recovery key was replaced after the backup: file with the current key, as `init -restore -newRecoveryKeyFile`. The file must exist.");
+    let stolen_cluster = file.optional("recovery.stolen_cluster", text(64), "none", "Continues although the cluster with this ID still runs, as `init -restore -stolenCluster` does.");
     let accept_incomplete_log = file.or("recovery.accept_incomplete_log", boolean(), "false",
-        "Continues although later events cannot be read or verified, as `backup restore -acceptIncompleteLog` does.");
-    let accept_new_roots = file.or("recovery.accept_new_roots", boolean(), "false", "Continues without a key for a root that hosts trust, as `backup restore -acceptNewRoots` does.");
-    let undo_from = file.optional("recovery.undo_from", time(), "none", "Undoes the changes from this time on, as `backup restore -undoFrom` does.");
+        "Continues although later events cannot be read or verified, as `init -restore -acceptIncompleteLog` does.");
+    let accept_new_roots = file.or("recovery.accept_new_roots", boolean(), "false", "Continues without a key for a root that hosts trust, as `init -restore -acceptNewRoots` does.");
+    let undo_from = file.optional("recovery.undo_from", time(), "none", "Undoes the changes from this time on, as `init -restore -undoFrom` does.");
     let undo_until = file.optional("recovery.undo_until", time(), "none", "The same as `-undoUntil`.");
     let undo_actor = file.optional("recovery.undo_actor", text(2_048), "none", "The same as `-undoActor`.");
     let short_store = file.or("recovery.short_store", boolean(), "false",
@@ -72,13 +72,13 @@ pub(super) fn read(file: &mut ConfigFile, cluster: &Cluster) -> Option<Recovery>
     let audit_archive = file.optional("recovery.audit_archive", path(), "only the server's own audit log",
         "Folder with an archive or with copies of audit logs, from which the server also applies the changes that took access away.");
     let skip_replay = file.or("recovery.skip_replay", boolean(), "false",
-        "Applies nothing from audit logs, as `backup restore -skipReplay`.");
+        "Applies nothing from audit logs, as `init -restore -skipReplay`.");
     let other_peers = file.or("recovery.other_peers", addresses(64), "[]",
         "Peer addresses of the servers that `cluster.peers` does not list. The recovery waits until they have left the old cluster too.");
     if cluster_id.is_none() && node.is_none() && backup_file.is_none() && backup_address.is_none() {
         return None;
     }
-    let cluster_id = file.needed(CLUSTER_ID, cluster_id, "is required in [recovery]; `chancery cluster status` shows it");
+    let cluster_id = file.needed(CLUSTER_ID, cluster_id, "is required in [recovery]; `chancery status -verbose` shows it");
     let node = file.needed(NODE, node, "is required in [recovery]")?;
     if !cluster.peers.contains(&node) {
         file.report(NODE, format!("is {node}, which cluster.peers does not list; the other nodes would not find it"));

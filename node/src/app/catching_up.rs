@@ -154,7 +154,7 @@ impl Node {
              part: stop all nodes and run `chancery cluster recover` here (docs/runbooks/recover-from-one-survivor.md)"
         );
         let _ = host.service_manager.ready(
-            "Not taking part: the other nodes have lost confirmed writes; see `chancery cluster status`",
+            "Not taking part: the other nodes have lost confirmed writes; see `chancery status`",
         );
         match node.report(Reason::Diverged).await {}
     }

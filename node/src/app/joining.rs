@@ -113,8 +113,8 @@ fn configured_ways(config: &Config) -> anyhow::Result<Ways> {
         bail!("[cluster] peers {why}");
     } else {
         bail!(
-            "this node belongs to no cluster, and its configuration names none: create one with `chancery cluster \
-             init`, join one with [cluster] join_token_file (from `chancery cluster token` on a member), or list its nodes in \
+            "this node belongs to no cluster, and its configuration names none: create one with `chancery \
+             init`, join one with `chancery invite server` on a member and `chancery join` here, or list its nodes in \
              [cluster] peers"
         );
     }
@@ -136,7 +136,7 @@ fn read_token(path: &Path) -> anyhow::Result<NodeToken> {
     let text = text.context("[cluster] join_token_file")?;
     if text.len() > TEXT_BYTES_MAX {
         bail!(
-            "{}: too long for a join token; write the output of `chancery cluster token` to it again",
+            "{}: too long for a join token; run `chancery invite server` on a member, and `chancery join` here",
             key()
         );
     }

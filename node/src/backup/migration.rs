@@ -142,7 +142,7 @@ pub(crate) fn log_migration(data_dir: &Path) {
 fn ways_for_several_members(older: &OlderState) -> String {
     format!(
         "The cluster has {} members, whose states would differ if each migrated its own. Without an outage: run version \
-         {BRIDGE_VERSION} on all members until `chancery cluster status -output json` shows feature_level \
+         {BRIDGE_VERSION} on all members until `chancery status -output json` shows feature_level \
          {OLDEST_LEVEL}, then upgrade again. Without that version: stop all members, and run `chancery cluster \
          recover` on each to see its log position. Repeat it with -yes on the one with the highest, and invite the others \
          again. {RECOVERY_COSTS} If the other members already run this version, only this directory is outdated: run `chancery cluster \

@@ -322,7 +322,7 @@ impl fmt::Display for ReplayReport {
         writeln!(
             f,
             "If the cluster changed in that time, repeat its locks and deletions, or restore with the logs of other nodes (-auditArchive).\n\
-             To restore again, first run `chancery set-aside` (for `init -restore`) or `chancery cluster rejoin` (for `backup restore`)."
+             To restore again, first run `chancery set-aside`, or `chancery cluster rejoin` to keep this server's settings and keys."
         )?;
         if let Some(why) = &self.untried_keys {
             writeln!(

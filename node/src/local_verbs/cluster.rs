@@ -12,7 +12,7 @@ pub(super) fn init(verb: &ClusterInit, host: &mut Host<'_>) -> anyhow::Result<()
     let config = load_config(&verb.config, verb.expand_env, host)?;
     let id = app::init_cluster(&config)?;
     host.out(&format!(
-        "Cluster {id} founded with this node as node 1. Start its server; other nodes join by `chancery cluster token`.\n"
+        "Cluster {id} founded with this node as node 1. Start its server; invite others with `chancery invite server`.\n"
     ))?;
     Ok(())
 }

@@ -59,7 +59,7 @@ pub(super) fn config(verb: &MigrateConfig, host: &mut Host<'_>) -> anyhow::Resul
                 "it needs the changes listed above"
             };
             lines.push(format!(
-                "wrote {out_shown}; {verdict}, check it with: chancery validate -config {out_shown}"
+                "wrote {out_shown}; {verdict}, check it with: chancery server validate -config {out_shown}"
             ));
         }
         None => host.out(&translation.toml)?,

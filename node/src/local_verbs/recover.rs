@@ -55,6 +55,7 @@ pub(super) fn run(verb: &ClusterRecover, host: &mut Host<'_>) -> anyhow::Result<
     }
     key.map(|key| folder.set_key(&key)).transpose()?;
     let renewed = recovery.run(&config, checked, operator(host))?;
+    recovery_key::note_files(&config, file, &verb.restore)?;
     print_renewed(&renewed, &config, verb.output, host)
 }
 
@@ -119,7 +120,7 @@ fn plan(recovery: &Recovery, config: &Config, now_unix_s: i64) -> String {
             let _ = writeln!(
                 page,
                 "  WARNING: something answers at {}: if it is that node, it may have newer data, or form a majority with this one; start \
-                 the nodes and run chancery cluster status instead.",
+                 the nodes and run chancery status instead.",
                 member.peer_address
             );
         }

@@ -28,8 +28,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery audit tail -limit 50\n  \
-    chancery audit tail -follow -log admin\n  \
-    chancery audit tail -follow -cursor /var/lib/siem/chancery.cursor >> /var/log/siem/chancery.jsonl")]
+    chancery audit tail -follow -log admin\n\n\
+    To feed a SIEM, use `chancery audit export`.")]
 pub struct Tail {
     /// Number of events to begin with, unless the cursor's file exists
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(..=100_000))]

@@ -321,6 +321,32 @@ fn department_enrol_writes_a_private_file_and_prints_no_token() {
 }
 
 #[test]
+fn invite_department_write_sends_and_prints_the_same_as_enrol() {
+    let run = |line: &str| {
+        let enrolment = EnrolDepartmentResponse {
+            file: "s3cr3t".into(),
+            ..Default::default()
+        };
+        let server =
+            FakeServer::start([Answer::ok(GET, &payments()), Answer::ok(ENROL, &enrolment)]);
+        let outcome = server.run(&format!("{line} -sharedTrustDomain -write -"));
+        assert!(outcome.success, "{outcome:?}");
+        assert_eq!(outcome.out, "s3cr3t");
+        (server.request::<EnrolDepartmentRequest>(1), outcome.err)
+    };
+    assert_eq!(
+        run("invite department payments"),
+        run("department enrol payments")
+    );
+    assert_eq!(
+        run("invite department payments -count 5 -ttl 2h -returnWithin 1h -address a:1 -replaces"),
+        run(
+            "department enrol payments -nodes 5 -ttl 2h -returnWithin 1h -parentAddress a:1 -replaces"
+        )
+    );
+}
+
+#[test]
 fn entry_create_federates_with_estate_adds_its_name() {
     let server = FakeServer::start([]);
     server.run("entry create -parentID spiffe://a/p -spiffeID spiffe://a/b -selector a:b -federatesWith b -federatesWithEstate");

@@ -4,7 +4,7 @@ use chancery_conditions::catalogue;
 
 use crate::grammar;
 use crate::testing::run;
-use crate::verbs::help::GROUPS;
+use crate::verbs::help::{DAILY, GROUPS};
 
 fn out(line: &str) -> String {
     let outcome = run(&Vec::from_iter(line.split(' ')), "");
@@ -23,15 +23,26 @@ fn help_fits_one_screen() {
 }
 
 #[test]
-fn groups_have_every_command_once_and_no_alias() {
+fn groups_have_every_command_once() {
     let root = grammar::command();
     let mut all = Vec::from_iter(root.get_subcommands().map(clap::Command::get_name));
-    let mut listed = vec!["man", "run", "validate"];
-    listed.extend(GROUPS.iter().flat_map(|(.., names)| names.split(' ')));
+    let mut listed = vec!["man", "reference"];
+    listed.extend(GROUPS.iter().flat_map(|(_, names)| names.split(' ')));
     all.sort_unstable();
     listed.sort_unstable();
     assert_eq!(listed, all);
     assert!(out("help commands").contains(&out("help teams")));
+}
+
+#[test]
+fn first_screen_has_commands_that_exist_and_none_of_the_spire_group() {
+    let (root, of_spire) = (grammar::command(), out("help spire"));
+    assert!(of_spire.starts_with("SPIRE:\n  agent "), "{of_spire}");
+    assert!(out("help commands").ends_with(&of_spire));
+    for name in DAILY.iter().flat_map(|(names, _)| names.split(", ")) {
+        assert!(root.find_subcommand(name).is_some(), "{name}");
+        assert!(!of_spire.contains(&format!("\n  {name} ")), "{name}");
+    }
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn status_without_leader_does_not_wait_for_counts() {
     assert!(
         outcome
             .out
-            .contains("Details: chancery cluster status -socketPath "),
+            .contains("Details: chancery status -verbose -socketPath "),
         "{outcome:?}"
     );
 }

@@ -6,17 +6,34 @@ use clap::{Args, Command};
 
 use crate::grammar;
 
-/// Name, purpose and commands of each group. Aliases are left out.
+/// The first screen: the commands of daily work, and what they do.
 #[rustfmt::skip]
-pub(crate) const GROUPS: [(&str, &str, &str); 8] = [
-    ("Start", "Check a cluster, try one out, or set one up", "status dev init invite join set-aside console migrate"),
-    ("Identities", "Decide which workload gets which identity, or mint one", "entry plan apply export set schema swarm k8s x509 jwt wit oidc"),
-    ("Hosts", "Manage the machines that run workloads", "host agent token"),
-    ("Teams", "Sign in, and decide who may do what", "login logout whoami context department role signin"),
-    ("Cluster", "Run, configure and back up the servers", "server cluster member config backup healthcheck logger"),
-    ("Keys", "Manage CA keys, trust bundles and federation", "rotate bundle federation hsm issuance localauthority upstreamauthority"),
-    ("Incidents", "Find a cause, or take access away", "explain audit lock unlock rekey debug"),
-    ("Other", "Learn about this program", "help version completion"),
+pub(crate) const DAILY: [(&str, &str); 11] = [
+    ("status", "Shows whether all is well, or what is wrong and what to do"),
+    ("console", "Shows the cluster in a browser"),
+    ("login", "Signs you in to a cluster"),
+    ("invite, join", "Adds a server, a host, a department or an administrator"),
+    ("host", "Lists, shows and removes the machines that run workloads"),
+    ("entry", "Decides which workload gets which identity"),
+    ("plan, apply", "Does the same from files"),
+    ("explain", "Shows why a process gets an identity, or does not"),
+    ("audit", "Shows who allowed what, and who received which identity"),
+    ("lock, unlock", "Takes access away at once, and gives it back"),
+    ("rekey, rotate", "Replaces the key of an identity, or those of the CA"),
+];
+
+/// Name and commands of each group. The last has the commands of SPIRE for which there is a simpler way, or rarely a need.
+#[rustfmt::skip]
+pub(crate) const GROUPS: [(&str, &str); 9] = [
+    ("Start", "status dev init invite join set-aside console migrate"),
+    ("Identities", "entry plan apply export set schema swarm k8s x509 jwt wit oidc"),
+    ("Hosts", "host"),
+    ("Teams", "login logout whoami context department role signin"),
+    ("Cluster", "server cluster member config backup"),
+    ("Keys", "rotate bundle federation hsm issuance"),
+    ("Incidents", "explain audit lock unlock rekey debug"),
+    ("Other", "help version completion"),
+    ("SPIRE", "agent token localauthority upstreamauthority healthcheck logger run validate"),
 ];
 
 /// `help`.
@@ -27,7 +44,7 @@ pub(crate) const GROUPS: [(&str, &str, &str); 8] = [
     chancery help commands\n  \
     chancery help conditions")]
 pub(crate) struct Help {
-    /// A command, a group, a condition or its alert; `commands` and `conditions` list all
+    /// A command, a group or a condition; `commands` and `conditions` list all
     #[arg(value_name = "TOPIC")]
     topic: Vec<String>,
 }
@@ -57,16 +74,19 @@ impl Help {
     }
 }
 
-/// All commands on one screen.
+/// The daily commands, on one screen.
 pub(crate) fn overview() -> String {
     let mut page = "Chancery issues SPIFFE identities from a highly available cluster.\n\
         Usage: chancery [-context NAME] [-o json] COMMAND [FLAGS]\n\n"
         .to_owned();
-    for (name, purpose, commands) in GROUPS {
-        page += &format!("{name}: {purpose}\n    {}\n", commands.replace(' ', "  "));
+    for (commands, purpose) in DAILY {
+        page += &format!("  {commands:<15} {purpose}\n");
     }
     page + "\n\
-        Examples:   chancery help commands      what each command does\n            \
+        To start:   chancery dev                try a cluster on this machine\n            \
+        chancery help init          set up or restore a real one\n\
+        Examples:   chancery help commands      all commands\n            \
+        chancery help spire         SPIRE's commands, which work here too\n            \
         chancery help entry create  flags and examples of a command\n            \
         chancery help quorum_lost   cause and remedy of a condition\n"
 }
@@ -81,8 +101,8 @@ fn groups(root: &Command, topic: &str) -> Option<String> {
     };
     let sections: Vec<_> = GROUPS
         .into_iter()
-        .filter(|(name, ..)| topic == "commands" || name.eq_ignore_ascii_case(topic))
-        .map(|(name, _, commands)| {
+        .filter(|(name, _)| topic == "commands" || name.eq_ignore_ascii_case(topic))
+        .map(|(name, commands)| {
             format!(
                 "{name}:\n{}",
                 String::from_iter(commands.split(' ').filter_map(line))

@@ -1,5 +1,7 @@
 //! `invite`: creates, lists and revokes invitations.
 
+use std::path::PathBuf;
+
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::pages::Pages;
@@ -14,9 +16,12 @@ use chancery_config::HostPort;
 use clap::{Args, Subcommand};
 
 use super::cluster::refuse_if_running;
-use super::department::DepartmentKind;
+use super::department::{DepartmentKind, EnrolmentFile};
 use crate::flags::seconds;
 use crate::view::{Named, View};
+
+const TTL_DEFAULT_S: u32 = 3_600;
+const DEPARTMENT_SERVERS_DEFAULT: u32 = 3;
 
 /// The verbs of `invite`.
 #[derive(Debug, Subcommand)]
@@ -58,21 +63,31 @@ pub(crate) enum Verb {
     /// Invites the first server of a department's own cluster; creates the department if it is missing
     #[command(after_help = "Examples:\n  \
         chancery invite department payments -isolated\n  \
-        chancery invite department shop -sharedTrustDomain\n\n\
+        chancery invite department shop -sharedTrustDomain\n  \
+        chancery invite department shop -sharedTrustDomain -write shop.enrolment.json\n\n\
         A new department needs one of these two flags. One that is not isolated needs -sharedTrustDomain until it has a cluster. On a \
         terminal, the command asks instead.")]
     Department {
         /// Name of the department
         #[arg(value_name = "NAME")]
         name: String,
-        /// Number of its servers that may attach within a day
-        #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=16))]
-        count: u32,
+        /// Number of its servers that may attach within a day; by default 3
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16))]
+        count: Option<u32>,
         #[command(flatten)]
         kind: DepartmentKind,
         /// The new cluster replaces the department's present one, which is retired when the new one attaches
         #[arg(long)]
         replaces: bool,
+        /// Writes an enrolment file instead, for the Helm chart or upstream.enrolment_file; - is standard output. An existing file is replaced. -ttl is then 24h by default, and at most 30d
+        #[arg(long, value_name = "FILE")]
+        write: Option<PathBuf>,
+        /// With -write: node ID of a server that waits for admission; may be repeated. The other servers ignore the file
+        #[arg(long, value_name = "ID", value_delimiter = ',', requires = "write", conflicts_with_all = ["count", "replaces"])]
+        member: Vec<u64>,
+        /// With -write: for how long after its SVID has expired a server may attach again by itself; by default 168h, 0s for never
+        #[arg(long = "returnWithin", value_name = "DURATION", value_parser = seconds, requires = "write")]
+        return_within: Option<u32>,
         #[command(flatten)]
         new: New,
     },
@@ -121,9 +136,9 @@ pub(crate) enum Verb {
 
 #[derive(Debug, Args)]
 pub(crate) struct New {
-    /// Lifetime of the invitation, at most 7d
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = lifetime)]
-    ttl: u32,
+    /// Lifetime of the invitation; by default 1h, and at most 7d
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    ttl: Option<u32>,
     /// Addresses at which the invited machine or person reaches this cluster, separated by commas; by default api.external_address (except when you invite a server), or the servers' own addresses
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     address: Vec<HostPort>,
@@ -182,12 +197,41 @@ impl Verb {
                 count,
                 kind,
                 replaces,
+                write: Some(path),
+                member,
+                return_within,
                 new,
+            } => {
+                let file = EnrolmentFile {
+                    department: &name,
+                    kind: &kind,
+                    may_create_department: member.is_empty(),
+                    nodes: count,
+                    members: &member,
+                    replaces,
+                    ttl: new.ttl,
+                    return_within,
+                    parent_addresses: &new.address,
+                    path: &path,
+                };
+                Session::run(&new.common, host, async |session| file.write(session).await)
+            }
+            Self::Department {
+                name,
+                count,
+                kind,
+                replaces,
+                new,
+                ..
             } => new.run(
                 Preparation::EnsureDepartment(kind),
                 api::CreateInvitationRequest {
                     replaces_name: replaces,
-                    ..of("department", name, count)
+                    ..of(
+                        "department",
+                        name,
+                        count.unwrap_or(DEPARTMENT_SERVERS_DEFAULT),
+                    )
                 },
                 host,
             ),
@@ -239,7 +283,7 @@ impl New {
         host: &mut Host<'_>,
     ) -> Result<(), CliError> {
         (message.ttl, message.addresses) = (
-            self.ttl,
+            self.ttl.unwrap_or(TTL_DEFAULT_S),
             self.address.iter().map(ToString::to_string).collect(),
         );
         Session::run(&self.common, host, async |session| {

@@ -47,6 +47,7 @@ pub(crate) enum Kind {
     /// Authorities that sign WIT-SVIDs
     #[command(
         subcommand,
+        hide = true,
         mut_subcommands = with_examples(&WORDS_WIT),
         after_help = "Example:\n  chancery localauthority wit show"
     )]
@@ -54,6 +55,7 @@ pub(crate) enum Kind {
     /// Authorities that sign the Workload Authorization Grants of swarms
     #[command(
         subcommand,
+        hide = true,
         mut_subcommands = with_examples(&WORDS_WAG),
         after_help = "Example:\n  chancery localauthority wag show"
     )]
@@ -61,6 +63,7 @@ pub(crate) enum Kind {
     /// Authorities that sign the OAuth access tokens of swarms
     #[command(
         subcommand,
+        hide = true,
         mut_subcommands = with_examples(&WORDS_ACCESS),
         after_help = "Example:\n  chancery localauthority access show"
     )]

@@ -3,13 +3,31 @@
 
 use std::path::PathBuf;
 
+use chancery_admin_client::Format;
 use chancery_setup::SetupFlags;
 use clap::Args;
+
+use crate::local_verb::{BackupFile, BackupRestore, LocalVerb};
+
+/// Flags that shape a new configuration or start the service, which `-config` does not do.
+const SETUP_ONLY: [&str; 10] = [
+    "trust_domain",
+    "drill",
+    "hsm",
+    "pin_file",
+    "retry_pin",
+    "address",
+    "port",
+    "extra_config",
+    "dir",
+    "wait",
+];
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery init -trustDomain example.org\n  \
     chancery init -restore chancery.age\n  \
+    chancery init -restore chancery.age -config /etc/chancery/chancery.toml\n  \
     chancery init -trustDomain example.org -hsm 'pkcs11:token=chancery?module-path=/usr/lib/hsm.so'\n\n\
     It overwrites no file, and can be repeated after a failure.")]
 #[command(mut_group("RestoreFlags", |flags| flags.requires("restore")))]
@@ -27,6 +45,12 @@ pub struct Init {
     /// Restores the state as an exercise: with new roots, default settings and no parent, so that it disturbs nothing
     #[arg(long, requires = "restore", conflicts_with = "hsm")]
     pub drill: bool,
+    /// Restores on a stopped server that keeps this configuration file and its CA keys, and starts no service. `cluster rejoin` empties its data directory first
+    #[arg(long, value_name = "FILE", requires = "restore", conflicts_with_all = SETUP_ONLY)]
+    pub config: Option<PathBuf>,
+    /// With -config: replaces $NAME and ${NAME} in that file by environment variables
+    #[arg(long = "expandEnv", requires = "config")]
+    pub expand_env: bool,
     #[command(flatten)]
     pub checks: crate::RestoreFlags,
     #[command(flatten)]
@@ -78,4 +102,30 @@ pub struct NodeFlags {
     pub extra_config: Option<PathBuf>,
     #[command(flatten)]
     pub setup: SetupFlags,
+}
+
+impl From<Init> for LocalVerb {
+    fn from(verb: Init) -> Self {
+        match verb {
+            Init {
+                restore: Some(file),
+                config: Some(config),
+                expand_env,
+                checks,
+                node,
+                ..
+            } => Self::BackupRestore(BackupRestore {
+                config,
+                expand_env,
+                recovery_key_file: node.recovery_key_file,
+                dry_run: node.setup.dry_run,
+                backup: BackupFile {
+                    file,
+                    output: Format::Pretty,
+                },
+                restore: checks,
+            }),
+            verb => Self::Init(verb),
+        }
+    }
 }

@@ -17,11 +17,14 @@ use crate::view::{Named, View};
 pub(crate) enum Verb {
     /// Generates a join token for an agent that you configure by hand; see also `invite host`
     Generate(Generate),
-    /// Lists the unused join tokens, without their secrets; `invite revoke` revokes one
-    #[command(after_help = "Example:\n  chancery token list")]
+    /// Lists the unused join tokens, without their secrets; use `invite list`
+    #[command(hide = true, after_help = "Example:\n  chancery token list")]
     List(Common),
-    /// Shows an unused join token, without its secret
-    #[command(after_help = "Example:\n  chancery token show 4f1c9a07d2b35e68")]
+    /// Shows an unused join token, without its secret; use `invite show`
+    #[command(
+        hide = true,
+        after_help = "Example:\n  chancery token show 4f1c9a07d2b35e68"
+    )]
     Show(Named),
 }
 

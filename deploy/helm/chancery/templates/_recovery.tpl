@@ -37,7 +37,7 @@ recovery:
     {{- end }}
   {{- end }}
 {{- else if $values.backup }}
-{{- fail "recovery.backup needs recovery.clusterID, the cluster to replace; `chancery cluster status` shows it" }}
+{{- fail "recovery.backup needs recovery.clusterID, the cluster to replace; `chancery status -verbose` shows it" }}
 {{- end }}
 {{- end }}
 

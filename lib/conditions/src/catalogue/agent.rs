@@ -3,17 +3,17 @@
 kinds! {
     SVIDS_MISSING: "svids_missing", Critical,
         meaning: "Some identities have no valid SVID, and the agent cannot get one from any server.",
-        remedy: "Look at the other conditions, and run `chancery cluster status` on a server.",
+        remedy: "Look at the other conditions, and run `chancery status` on a server.",
         runbook: "reference/agent.md#outages";
 
     CLUSTER_CALL_FAILING: "cluster_call_failing", Warning,
         meaning: "The agent cannot receive entries, get SVIDs signed, or renew its own SVID. Workloads keep their SVIDs until they expire.",
-        remedy: "Check the network to the servers, and run `chancery cluster status` on one of them.",
+        remedy: "Check the network to the servers, and run `chancery status` on one of them.",
         runbook: "reference/agent.md#outages";
 
     REGION_UNAVAILABLE: "region_unavailable", Warning,
         meaning: "No server of the agent's `region` is available, so the agent calls other servers.",
-        remedy: "Run `chancery cluster status` on a server. Start the servers of this region, or correct `region`.",
+        remedy: "Run `chancery status` on a server. Start the servers of this region, or correct `region`.",
         runbook: "guides/regions.md#how-agents-select-nodes";
 
     SVID_REFUSED: "svid_refused", Warning,
@@ -23,7 +23,7 @@ kinds! {
 
     SVID_UNUSABLE: "svid_unusable", Warning,
         meaning: "No server returns an SVID that passes the agent's checks. Workloads keep their valid SVIDs.",
-        remedy: "Check the clock of this host, and run `chancery cluster status` on a server.",
+        remedy: "Check the clock of this host, and run `chancery status` on a server.",
         runbook: "reference/agent.md#checks-of-new-svids";
 
     HOST_CLOCK_WRONG: "host_clock_wrong", Warning,
@@ -33,17 +33,17 @@ kinds! {
 
     AGENT_DISPLACED: "agent_displaced", Warning,
         meaning: "Another host attests as this agent again and again. Until its own next attestation, this agent receives no changes and no SVIDs.",
-        remedy: "Give each host its own key and certificate. `chancery cluster status` on a server shows both addresses.",
+        remedy: "Give each host its own key and certificate. `chancery status` on a server shows both addresses.",
         runbook: "reference/node-attestation.md#cloned-hosts";
 
     HOST_LOCKED: "host_locked", Critical,
         meaning: "This host is locked, so the agent serves no SVIDs.",
         remedy: "`chancery lock list` shows why. The agent continues after `chancery unlock -host NAME`.",
-        runbook: "reference/locks.md#hosts";
+        runbook: "runbooks/a-stolen-host.md#hosts";
     LOCKS_NOT_STORED: "locks_not_stored", Warning,
         meaning: "The agent cannot read or write its list of locks or of revocations. After a restart without a quorum it would accept locked or revoked SPIFFE IDs.",
         remedy: "Check the disk of `data_dir`, its free space and its permissions.",
-        runbook: "reference/locks.md#verifiers";
+        runbook: "runbooks/a-stolen-host.md#verifiers";
     SVIDS_NOT_CACHED: "svids_not_cached", Warning,
         meaning: "The agent cannot keep its SVIDs in a file in memory. After a restart it would serve nothing until a server answers.",
         remedy: "Set `cache.directory` to a folder on a tmpfs that has free space, and that no workload mounts.",
@@ -76,12 +76,12 @@ kinds! {
     SVID_STORE_FAILING: "svid_store_failing", Warning,
         meaning: "SVIDs cannot be written to an SVID store, or the store is not configured.",
         remedy: "Correct the store or the entry; the log has each error.",
-        runbook: "reference/agent-integrations.md#svid-stores";
+        runbook: "guides/agent/files.md#svid-stores";
 
     ENVOY_REJECTS_SECRETS: "envoy_rejects_secrets", Warning,
         meaning: "Envoy rejected an SDS response.",
         remedy: "Read Envoy's log.",
-        runbook: "reference/agent-integrations.md#sds";
+        runbook: "guides/agent/envoy.md#sds";
 
     ENTRY_INVALID: "entry_invalid", Warning,
         meaning: "The agent skips a registration entry that it cannot read.",
@@ -90,5 +90,5 @@ kinds! {
     SOCKET_EXPOSED: "socket_exposed", Warning,
         meaning: "Other users can write to the folder of the agent's socket, and so replace the socket.",
         remedy: "Run `chmod go-w` on the folder and restart the agent. If you trust those users, set `allow_open_socket_dir = true`.",
-        runbook: "reference/installation.md#ports-and-files-to-protect";
+        runbook: "getting-started/install.md#ports-and-files-to-protect";
 }

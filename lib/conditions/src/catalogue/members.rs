@@ -5,42 +5,42 @@ kinds! {
         meaning: "Fewer than a majority of the voters answer. Nothing can be written, and issuance will stop.",
         remedy: "Start the voters that are down. If they are lost for good, run `chancery cluster recover` on a \
         surviving server.",
-        runbook: "runbooks/recover-from-one-survivor.md#what-works-without-a-majority";
+        runbook: "runbooks/recover-from-one-survivor.md#when-to-use-it";
 
     NO_LEADER: "no_leader", Critical,
         meaning: "A majority of the voters answers, but there is no leader. Writes wait.",
         remedy: "An election takes a second or two. If this lasts, look at the other conditions and at the network between the voters.",
-        runbook: "runbooks/recover-from-one-survivor.md#what-works-without-a-majority";
+        runbook: "runbooks/recover-from-one-survivor.md#when-to-use-it";
 
     STATE_STALE: "state_stale", Critical,
         meaning: "There is a leader, but no quorum confirms a server's state. Writes fail there, and its issuance will stop.",
         remedy: "Check the network between the voters, and their disks and load.",
-        runbook: "runbooks/recover-from-one-survivor.md#what-works-without-a-majority";
+        runbook: "runbooks/recover-from-one-survivor.md#when-to-use-it";
 
     NOT_ISSUING: "not_issuing", Critical,
         meaning: "A server cannot issue X.509-SVIDs; its `/ready` fails.",
         remedy: "Correct the cause. Until then, agents use the other servers that they know.",
-        runbook: "reference/telemetry.md#health";
+        runbook: "guides/monitoring.md#health";
 
     SIGNING_LIMITED: "signing_limited", Critical,
         meaning: "A server issues X.509-SVIDs, but cannot sign something else, such as JWT-SVIDs.",
-        remedy: "Correct the cause; `chancery localauthority jwt show` shows the server's JWT authorities.",
-        runbook: "runbooks/hsm.md#if-signing-stops";
+        remedy: "Correct the cause; `chancery localauthority list` shows the server's authorities.",
+        runbook: "runbooks/hsm.md#when-to-use-it";
 
     DISK_FULL: "disk_full", Critical,
         meaning: "A server refuses writes because its disk is nearly full.",
         remedy: "Free disk space. The server continues by itself.",
-        runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#writes-are-refused-because-of-low-disk-space";
+        runbook: "runbooks/change-members.md#the-disk-is-full";
 
     MEMBER_DOWN: "member_down", Warning,
         meaning: "A server does not answer within a second.",
         remedy: "Check that it runs and that its peer port is reachable. If it moved, run `chancery cluster update ID -peerAddress HOST:PORT`; if it is lost, run `chancery invite server -replaces ID`.",
-        runbook: "runbooks/change-members.md#replace-a-lost-node";
+        runbook: "runbooks/change-members.md#replace-a-lost-server";
 
     RETURNS_PAUSED: "returns_paused", Warning,
         meaning: "Agents and servers of downstream clusters cannot connect again with an expired SVID. A restore or a recovery may have lost the locks and bans that keep stolen hosts out.",
         remedy: "Repeat the locks, bans and evictions since the backup, then run `chancery agent allow-returns`.",
-        runbook: "guides/agent/return.md";
+        runbook: "guides/hosts.md#hosts-return-after-an-outage";
     PEER_NAME_UNRESOLVED: "peer_name_unresolved", Warning,
         meaning: "A server could not resolve the name of a peer within the last minute. It uses the last address that it has stored.",
         remedy: "Repair DNS. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`.",
@@ -54,7 +54,7 @@ kinds! {
     VOTER_MISSING: "voter_missing", Warning,
         meaning: "The cluster has fewer voters than its peer list names.",
         remedy: "Start the missing peers.",
-        runbook: "runbooks/change-members.md#create-a-cluster";
+        runbook: "guides/install-by-hand.md#a-cluster-of-three-servers";
 
     MEMBERSHIP_CHANGING: "membership_changing", Warning,
         meaning: "The cluster has begun to add, remove, promote or demote a server, and has not finished.",

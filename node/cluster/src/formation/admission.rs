@@ -234,7 +234,7 @@ fn check_words(asked: &wire::JoinRequest) -> Result<(), Status> {
 
 fn unknown_token() -> Status {
     Status::permission_denied(
-        "the node token is unknown or was used already; create another with chancery cluster token",
+        "the node token is unknown or was used already; run `chancery invite server` on a member, and `chancery join` on the new server",
     )
 }
 
@@ -326,7 +326,7 @@ impl Bootstrap for Admission {
             _ if self.plan.peers.contains(address) => Vec::new(),
             _ => {
                 return Err(Status::permission_denied(format!(
-                    "{address} is not in this cluster's list of peers; correct cluster.peers on every node, or let it join with a token (chancery cluster token)"
+                    "{address} is not in this cluster's list of peers; correct cluster.peers on every node, or invite it with `chancery invite server`"
                 )));
             }
         };
@@ -343,12 +343,12 @@ impl Bootstrap for Admission {
         let outcome = outcome.accepted().map_err(|refusal| match refusal {
             Refusal::AlreadyExists => Status::already_exists(format!(
                 "a member with another key has the address {}; remove that member first (chancery cluster remove), \
-                 or start this node with a token that replaces it (chancery cluster token -replaces ID)",
+                 or invite this server with `chancery invite server -replaces ID`",
                 asked.peer_address
             )),
             Refusal::TokenUnknown => unknown_token(),
             Refusal::TokenExpired => Status::permission_denied(
-                "the node token has expired; create another with chancery cluster token",
+                "the node token has expired; run `chancery invite server` on a member, and `chancery join` on the new server",
             ),
             // The first command of the log is not applied yet.
             Refusal::Conflict => Status::unavailable("the cluster is not founded yet"),

@@ -192,7 +192,7 @@ fn node_id(text: &str) -> Result<u64, Status> {
     let parsed = text.parse().ok().filter(|node_id| *node_id > 0);
     parsed.ok_or_else(|| {
         Status::invalid_argument(format!(
-            "{text:?} is not a node ID; `chancery cluster status` lists them"
+            "{text:?} is not a node ID; `chancery member list` shows them"
         ))
     })
 }

@@ -47,7 +47,7 @@ pub fn check_cluster_id(text: &str) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::invalid_argument(
-        "the cluster ID is not a UUID in lower case with hyphens, as `chancery cluster status` shows it",
+        "the cluster ID is not a UUID in lower case with hyphens, as `chancery status -verbose` shows it",
     ))
 }
 

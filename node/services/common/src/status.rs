@@ -163,7 +163,7 @@ pub fn refused(refusal: Refusal, subject: &str) -> Status {
         }
         Refusal::ClockStep => Status::unavailable(
             "the cluster clock would jump forward by more than an hour, which the clocks of a majority do not \
-             confirm; check the clocks of the members with `chancery cluster status`",
+             confirm; check the clocks of the members with `chancery status -verbose`",
         ),
         Refusal::LoginRefused => Status::failed_precondition("the PKCS#11 token rejected a PIN"),
         Refusal::LoginUnderWay => Status::failed_precondition(

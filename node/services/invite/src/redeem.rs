@@ -15,6 +15,7 @@ use chancery_common_services::status;
 use chancery_department::{clusters, enrol};
 use chancery_identity::id::SpiffeId;
 use chancery_issuance::authority::kubelets::sync_seconds;
+use chancery_issuance::authority::proxies;
 use chancery_issuance::upstream::parent::Enrolment;
 use chancery_raft_store::apply::hidden_token;
 use chancery_raft_store::command::{
@@ -187,7 +188,7 @@ impl InvitationsService {
         let path = format!("/spire/agent/join_token/{}", hidden_token(token));
         match directory.agent(&path) {
             Some(agent) if agent.is_banned() => Err(Status::failed_precondition(
-                "this host is banned; see `chancery agent list -banned true`",
+                "this host is banned; see `chancery host list -banned`",
             )),
             None if !directory.has_join_token(used_for) => Err(Status::failed_precondition(
                 "this host has used this invitation, and was evicted since, or its token was revoked; \
@@ -263,6 +264,8 @@ impl InvitationsService {
             AuthorityKind::X509,
             self.bundle_sync_seconds,
         );
+        let now = self.state.own_clock();
+        let sync = sync.max(proxies::longest_seconds(&self.state.local(), 0, now));
         let hint = self
             .state
             .members()

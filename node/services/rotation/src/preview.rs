@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use chancery_api::chancery::rotation::v1 as api;
 use chancery_conditions::catalogue::server::RESTART_NEEDED;
 use chancery_department::sight::Sight;
-use chancery_inspect::disruption::{self, list, list_by};
+use chancery_inspect::disruption::{self, RESTART_PROXIES, list, list_by};
 use chancery_inspect::{HolderNames, downstream_keys};
 use chancery_issuance::authority::kubelets::sync_seconds;
 use chancery_issuance::authority::plan::made_at;
+use chancery_issuance::authority::proxies;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::BeginRotation;
 use chancery_raft_store::model::{
@@ -99,7 +100,15 @@ pub(crate) fn plan(
             plan.disrupted = disrupted(directory, facts.time, begin, &rotation);
             plan.disrupted
                 .extend(disrupted_caches(directory, facts, &rotation));
+            plan.disrupted
+                .extend(disrupted_proxies(directory, facts, &rotation));
         }
+    }
+    if facts.settings.has_moving_mesh && rotation.kinds().any(|kind| kind == AuthorityKind::X509) {
+        plan.warnings.push(
+            "istio.extra_roots_file is set. Proxies that still use Istio's own CA do not receive a new root; finish the move first"
+                .to_owned(),
+        );
     }
     let pending = chancery_conditions::current().into_iter();
     let pending_key_types = pending.filter(|found| {
@@ -118,7 +127,9 @@ fn cache_seconds(directory: &Directory, facts: &Facts, begin: &BeginRotation) ->
     let of_kind = |kind| match kind {
         AuthorityKind::X509 => {
             let jobs = u32::try_from(jobs_seconds(directory, facts)).unwrap_or(u32::MAX);
-            sync_seconds(directory, kind, settings.bundle_sync_seconds).max(jobs)
+            sync_seconds(directory, kind, settings.bundle_sync_seconds)
+                .max(jobs)
+                .max(longest_proxy_seconds(directory, facts))
         }
         _ => settings.key_cache_seconds,
     };
@@ -334,6 +345,23 @@ fn disrupted_caches(
     })
 }
 
+/// Nor does it wait for Istio's proxies, here or in the clusters below.
+fn disrupted_proxies(directory: &Directory, facts: &Facts, rotation: &Rotation) -> Option<String> {
+    let seconds = longest_proxy_seconds(directory, facts);
+    let replaces_root = rotation.kinds().any(|kind| kind == AuthorityKind::X509);
+    (seconds > 0 && replaces_root).then(|| {
+        format!(
+            "Istio proxies. They refuse new SVIDs until they renew, for up to {seconds} s. When the new root is activated, and again \
+             when the stolen one is revoked, {RESTART_PROXIES}."
+        )
+    })
+}
+
+fn longest_proxy_seconds(directory: &Directory, facts: &Facts) -> u32 {
+    let now = facts.time.settled().unix_seconds();
+    proxies::longest_seconds(directory, facts.settings.proxy_seconds, now)
+}
+
 /// What the thief may have added with the stolen keys, and would keep. The newest come first.
 pub(crate) fn recent(directory: &Directory, facts: &Facts) -> Vec<String> {
     let since = facts.time.settled().unix_seconds() - RECENT;
@@ -381,7 +409,7 @@ pub(crate) fn recent(directory: &Directory, facts: &Facts) -> Vec<String> {
             list_by(hosts.into_iter().rev(), |agent| names.of(&agent.path)),
         ),
         (
-            "Servers that joined or moved in the last week (`chancery cluster members`)",
+            "Servers that joined or moved in the last week (`chancery member list`)",
             list_by(servers, |m| {
                 format!("node {} ({})", m.node_id, m.peer_address)
             }),

@@ -49,12 +49,8 @@ pub(crate) enum Verb {
     /// For a full backup it also verifies the signature, signs with the CA key, and restores the state
     /// in a temporary folder. It needs no server, and changes none.
     Verify(BackupVerify),
-    /// Creates a server from a backup, in an empty data directory
-    ///
-    /// The server starts a new cluster with the state of the backup, less the access that audit logs show as withdrawn
-    /// since. Servers of the former cluster
-    /// cannot join it with their data. The other servers of the configuration's peer list join with
-    /// empty data directories.
+    /// Creates a server from a backup, in an empty data directory; use `init -restore FILE -config FILE`
+    #[command(hide = true)]
     Restore(BackupRestore),
 }
 

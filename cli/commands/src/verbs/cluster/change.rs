@@ -223,7 +223,7 @@ async fn carry_out(
         Err(_) => {
             return Err(CliError::Message(format!(
                 "the change is recorded, but not complete after {wait_s} s; it continues in the background: see \
-                 `chancery cluster members`"
+                 `chancery member list`"
             )));
         }
     }

@@ -68,6 +68,7 @@ async fn members(session: &mut Session<'_, '_>, view: View<'_>) -> Result<(), Cl
     let headings = [
         "ID",
         "ROLE",
+        "TO BE",
         "STATE",
         "VERSION",
         "ADDRESS",
@@ -80,6 +81,7 @@ async fn members(session: &mut Session<'_, '_>, view: View<'_>) -> Result<(), Cl
         [
             &*m.id,
             &m.role,
+            &pretty::to_be(m),
             pretty::state(m),
             &m.version,
             &m.api,

@@ -35,13 +35,17 @@ use crate::local_verb::{ClusterInit, ClusterRecover, ClusterRejoin, LocalVerb, R
 /// The verbs of `cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Shows the state of every server and any problems; works with or without a quorum
+    /// The same as `status -verbose`
+    #[command(hide = true)]
     Status(Status),
-    /// Lists the servers with their current and planned roles
+    /// Lists the servers with their current and planned roles; use `member list`
+    #[command(hide = true)]
     Members(Members),
-    /// Creates a cluster of this server alone; run it before the first start
+    /// Creates a cluster of this server alone, before its first start; use `init`
+    #[command(hide = true)]
     Init(ClusterInit),
-    /// Creates a token for a server that you configure by hand; see also `invite server`
+    /// Creates a token for a server that you configure by hand; use `invite server`
+    #[command(hide = true)]
     Token(Token),
     /// Promotes learners to voters
     Promote(change::Promote),
@@ -89,6 +93,9 @@ pub(crate) struct Status {
     /// Fails if something is wrong: this server cannot issue, no leader is known, or any server has a condition
     #[arg(long)]
     check: bool,
+    /// Prints the long form, with a row for each server and each authority
+    #[arg(long)]
+    verbose: bool,
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
@@ -191,14 +198,7 @@ impl Verb {
             }),
             Self::Rejoin(verb) => LocalVerb::ClusterRejoin(verb).run(host, run_local),
             Self::Recover(verb) => LocalVerb::ClusterRecover(verb).run(host, run_local),
-            Self::Status(verb) if verb.all_contexts.is_set => {
-                all_contexts::run(verb.common.output, host, async |session| {
-                    verb.show(session).await
-                })
-            }
-            Self::Status(verb) => Session::run_on_one_node(&verb.common, host, async |session| {
-                verb.show(session).await
-            }),
+            Self::Status(verb) => verb.run_long(host),
             Self::Members(verb) => Session::run_on_one_node(&verb.common, host, async |session| {
                 verb.show(session).await
             }),
@@ -235,10 +235,25 @@ async fn get_status(
     session: &mut Session<'_, '_>,
     client: &mut ClusterClient<Channel>,
 ) -> Result<StatusResponse, CliError> {
-    session.call(client.status(request(StatusRequest {}))).await
+    let call = client.status(request(StatusRequest {}));
+    let mut status = session.call(call).await?;
+    if session.socket().is_some() {
+        conditions::add_recovery_keys(&mut status, session.now_unix_s());
+    }
+    Ok(status)
 }
 
 impl Status {
+    /// `status -verbose`.
+    fn run_long(&self, host: &mut Host<'_>) -> Result<(), CliError> {
+        if self.all_contexts.is_set {
+            return all_contexts::run(self.common.output, host, async |session| {
+                self.show(session).await
+            });
+        }
+        Session::run_on_one_node(&self.common, host, async |session| self.show(session).await)
+    }
+
     async fn show(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let mut client = client(session).await?;
         let status = get_status(session, &mut client).await?;

@@ -105,6 +105,9 @@ fn summary(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
     if status.wrappable_keys {
         line("Keys", "may leave the HSM under a wrapping key".to_owned());
     }
+    if let Some(redundancy) = super::summary::redundancy(status) {
+        line("Redundancy", redundancy);
+    }
     line("Outage budget", outage_budget(status));
     text
 }
@@ -228,7 +231,7 @@ fn add_regions(rows: &mut [Vec<String>], status: &StatusResponse) {
     }
 }
 
-fn to_be(member: &Member) -> String {
+pub(super) fn to_be(member: &Member) -> String {
     match (&*member.wanted, &*member.replaces, member.auto_promote) {
         ("leaving", ..) => "removed".into(),
         ("learner", "", true) => "voter, by itself".into(),

@@ -33,6 +33,9 @@ struct Summary<'a> {
 
 impl Status {
     pub(crate) fn run_short(self, host: &mut Host<'_>) -> Result<(), CliError> {
+        if self.verbose {
+            return self.run_long(host);
+        }
         if self.all_contexts.is_set {
             return all_contexts::run(self.common.output, host, async |session| {
                 self.summarise(session).await
@@ -107,6 +110,12 @@ fn page(
     let (now, paint) = (session.now_unix_s(), session.paint());
     let mut fields = status.map(|status| facts(status, now)).unwrap_or_default();
     fields.extend(status.map(|status| ("Last backup", backups::line(status, now))));
+    let keys = status.map_or(0, |status| status.hsm_keys_without_backup);
+    fields.extend((keys > 0).then(|| {
+        let keys = text::count(keys as usize, "CA key", "CA keys");
+        let line = format!("none confirmed for {keys} (chancery hsm confirm-backup)");
+        ("HSM backup", line)
+    }));
     let waits = status.iter().flat_map(|status| &status.rotation_waits);
     fields.extend(waits.map(|wait| ("Rotation", chancery_base::printable(wait).into())));
     let weak = status.iter().flat_map(|status| &status.weak_defaults);
@@ -123,7 +132,7 @@ fn page(
     );
     let next = match status {
         Some(status) if conditions::is_well(status) => String::new(),
-        Some(_) => format!("\nDetails: chancery cluster status{}\n", session.flags()),
+        Some(_) => format!("\nDetails: chancery status -verbose{}\n", session.flags()),
         None => format!(
             "Your departments: chancery department list{}\n",
             session.flags()
@@ -156,12 +165,15 @@ fn facts(status: &StatusResponse, now_unix_s: i64) -> Vec<(&'static str, String)
         Some(at) => format!("expires {}", text::relative(at, now_unix_s)),
         None => "none".to_owned(),
     };
-    vec![
+    let mut facts = vec![
         ("Trust domain", status.trust_domain.clone()),
         (
             "Nodes",
             format!("{ready} of {} ready; {leader}", members().len()),
         ),
+    ];
+    facts.extend(redundancy(status).map(|text| ("Redundancy", text)));
+    facts.extend([
         (
             "Version",
             distinct(members().map(|member| &*member.version)),
@@ -171,7 +183,16 @@ fn facts(status: &StatusResponse, now_unix_s: i64) -> Vec<(&'static str, String)
             distinct(places) + &roots_from_files(status, now_unix_s),
         ),
         ("Active CA", authority),
-    ]
+    ]);
+    facts
+}
+
+/// `None` if the server is too old to report it.
+pub(super) fn redundancy(status: &StatusResponse) -> Option<String> {
+    Some(match status.failure_tolerance? {
+        0 => "no server may fail".to_owned(),
+        count => text::count(count as usize, "server", "servers") + " may fail",
+    })
 }
 
 /// "In an HSM" alone would hide that a copy of an old key file can still sign.

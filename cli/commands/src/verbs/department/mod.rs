@@ -1,6 +1,7 @@
 //! `department`: parts of the estate that teams manage themselves.
 
 mod enrol;
+mod enrolment_file;
 mod kind;
 mod limits;
 mod pretty;
@@ -18,6 +19,7 @@ use chancery_base::printable;
 use clap::{Args, Subcommand};
 use tonic::metadata::AsciiMetadataValue;
 
+pub(super) use self::enrolment_file::EnrolmentFile;
 pub(super) use self::kind::DepartmentKind;
 
 /// The name that stands for all trust domains of the estate, wherever one can federate.
@@ -47,15 +49,18 @@ pub(crate) enum Verb {
     /// Ends the suspension of a department
     #[command(after_help = "Example:\n  chancery department resume payments")]
     Resume(Named),
-    /// Deletes a department and its role bindings; it must have no entries, agents or swarms
-    #[command(after_help = "Example:\n  chancery department delete payments")]
+    /// Deletes a department and its role bindings; it must have no entries, agents or swarms. Use `department retire`
+    #[command(
+        hide = true,
+        after_help = "Example:\n  chancery department delete payments"
+    )]
     Delete(Named),
     /// Deletes a department with its cluster, hosts, entries, swarms, roles and keys
     #[command(after_help = "Example:\n  chancery department retire payments\n\n\
         It shows them first, and asks. It says until when the department's CA stays valid.")]
     Retire(Retire),
-    /// Writes the file with which a department's own cluster attaches to this one
-    #[command(alias = "enroll")]
+    /// Writes the file with which a department's own cluster attaches to this one; use `invite department -write`
+    #[command(hide = true, alias = "enroll")]
     Enrol(enrol::Enrol),
 }
 

@@ -52,7 +52,7 @@ impl Enrolment {
         let bytes = SecretFile::document(path, BYTES_MAX).read();
         Self::parse(&bytes.map_err(|error| error.to_string())?).map_err(|why| {
             format!(
-                "{} is not an enrolment file: {why}; `chancery department enrol` at the parent writes one",
+                "{} is not an enrolment file: {why}; `chancery invite department NAME -write FILE` at the parent writes one",
                 path.display()
             )
         })

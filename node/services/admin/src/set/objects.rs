@@ -30,7 +30,13 @@ pub(super) fn problem(field: &str, message: impl ToString) -> api::Problem {
 
 /// The errors of the other services name their field in words.
 fn invalid(message: &str) -> api::Problem {
-    const FIELDS: [(&str, &str); 25] = [
+    const FIELDS: [(&str, &str); 31] = [
+        ("allowed claim", "allowed_claims"),
+        ("allowed subject field", "allowed_subject_fields"),
+        ("allowed IP range", "allowed_ip_ranges"),
+        ("the claim \"", "claims"),
+        ("the subject field", "subject"),
+        ("the IP address", "ip_addresses"),
         ("allowed namespace", "allowed_namespaces"),
         ("required selector", "required_selectors"),
         ("rule for agents", "agents"),
@@ -103,11 +109,11 @@ pub(super) fn manager(directory: &Directory, entry: &Entry) -> Option<&'static s
     if chancery_registrar::cluster_of(&entry.id).is_some() {
         Some("the Kubernetes registrar")
     } else if entry.is_join_token_alias(&directory.cluster().trust_domain) {
-        Some("`chancery token generate`")
+        Some("`chancery invite host`")
     } else if department
         .is_some_and(|department| department.enrolled.iter().any(|id| *id == entry.id))
     {
-        Some("`chancery department enrol`")
+        Some("`chancery invite department`")
     } else {
         None
     }

@@ -166,10 +166,10 @@ fn find(directory: &Directory, name: &str) -> Result<(Arc<Agent>, String), Statu
         Status::not_found(
             match by_node {
 Some((department, node_id)) => format!(
-"node {node_id} of department {0} has never reached this cluster; check the ID with `chancery cluster members` there. If it is \
+"node {node_id} of department {0} has never reached this cluster; check the ID with `chancery member list` there. If it is \
  right, run `chancery lock -server {node_id}` there, and then `chancery rotate -compromised -downstream {1}` here",
 department.name, directory.spiffe_id(&department.server_path())),
-None => "server not found; name a node ID of `chancery cluster members`, or DEPARTMENT/NODE, or a department's server in `chancery host list`".to_owned(),
+None => "server not found; name a node ID of `chancery member list`, or DEPARTMENT/NODE, or a department's server in `chancery host list`".to_owned(),
 },
         )
     })?;

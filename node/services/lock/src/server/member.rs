@@ -37,7 +37,7 @@ impl Incident<'_> {
             && !(1..=service.state.local().cluster().last_node_id).contains(&node_id)
         {
             return Err(Status::not_found(format!(
-                "node {node_id} not found; `chancery cluster members` lists the servers"
+                "node {node_id} not found; `chancery member list` lists the servers"
             )));
         }
         let (is_repeat, has_rotation) = {

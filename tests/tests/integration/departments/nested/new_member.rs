@@ -67,7 +67,7 @@ async fn replaced_member_without_a_voucher_serves_agents_only_after_admission() 
         shop.ok("cluster transfer-leader -to 4").map(Some)
     })
     .await?;
-    let command = "`chancery department enrol shop -member 4 ";
+    let command = "`chancery invite department shop -member 4 ";
     let printed = cause(&shop, "parent_locked_out", command).await?;
     let warning = "of department shop is locked";
     let line = printed

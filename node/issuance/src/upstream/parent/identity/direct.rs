@@ -597,7 +597,7 @@ fn not_attested(error: &AttestError, proof: &Proof) -> UpstreamError {
         (AttestError::Call(status), Proof::X509Pop { certificate, .. }) if is_refusal(status) => {
             UpstreamError::Refused(format!(
                 "{}; the parent refuses the x509pop certificate {}: check that the parent's configuration has its CA, \
-                 and that the agent is not banned (`chancery agent list`)",
+                 and that the agent is not banned (`chancery host list -banned`)",
                 status.message(),
                 certificate.display()
             ))

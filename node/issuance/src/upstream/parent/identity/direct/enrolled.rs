@@ -68,7 +68,7 @@ impl Direct {
         if let Err(UpstreamError::Refused(why) | UpstreamError::Unusable(why)) = &mut attested {
             let servers = enrolment.servers.join(",");
             *why = format!(
-                "{why}; if no other member vouches for node {me}, run `chancery department enrol {name} -member {me} -parentAddress {servers} \
+                "{why}; if no other member vouches for node {me}, run `chancery invite department {name} -member {me} -address {servers} \
                  -write -` at the parent, and replace {} with its output",
                 path.display()
             );
