@@ -6,6 +6,7 @@
 mod ranking;
 mod report;
 mod selectors;
+mod typo;
 
 pub use self::ranking::{Candidate, Obstacle, Ranking, has_identity};
 pub use self::report::{shell_word, text};

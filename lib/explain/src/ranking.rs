@@ -6,9 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use chancery_api::chancery::explain::v1::{Explanation, Finding};
 
 use crate::selectors::{key_of, without_secrets};
+use crate::typo::Typo;
 
 const MATCHES_MAX: usize = 100;
 const NEAREST_MAX: usize = 5;
+/// Places among the nearest entries that are kept for those with a likely typing mistake.
+const TYPOS_MAX: usize = 2;
+/// Missing selectors of an entry that may all be typing mistakes.
+const MISTYPED_MAX: usize = 2;
 /// Selectors that one sentence names.
 const NAMED_MAX: usize = 3;
 /// Characters of two selectors that are compared for their distance, which takes quadratic time.
@@ -97,6 +102,8 @@ pub struct Ranking {
     selectors: BTreeSet<String>,
     matches: Vec<Candidate>,
     nearest: BTreeMap<Rank, Finding>,
+    /// Many entries can have the same rank as a mistyped one, or a better one, and would hide it.
+    typos: BTreeMap<(Typo, Rank), Finding>,
     /// The SPIFFE ID that the user expects; may be empty.
     expected: String,
 }
@@ -108,6 +115,7 @@ impl Ranking {
             selectors: selectors.into_iter().collect(),
             matches: Vec::new(),
             nearest: BTreeMap::new(),
+            typos: BTreeMap::new(),
             expected: String::new(),
         }
     }
@@ -133,7 +141,8 @@ impl Ranking {
         if rank.missing > 0 && !self.expected.is_empty() && candidate.spiffe_id != self.expected {
             return;
         }
-        if !missing.is_empty() && !self.has_room(&rank) {
+        let typo = self.typo(&missing).filter(|_| !rank.is_elsewhere);
+        if !missing.is_empty() && typo.is_none() && !self.has_room(&rank) {
             return;
         }
         let (obstacle, detail) = match (missing.first(), obstacle) {
@@ -143,13 +152,21 @@ impl Ranking {
                 let closest = self.closest(first);
                 rank.distance = closest.map_or(usize::MAX, |(distance, _)| distance);
                 let mut detail = needs(&missing);
-                if let Some((_, held)) = closest {
+                let mistyped = typo.map(|(_, held)| held);
+                if let Some(held) = mistyped.or(closest.map(|(_, held)| held)) {
                     detail += &format!("; the process has {}", without_secrets(held));
                 }
                 (Obstacle::Selector, detail)
             }
         };
-        self.keep(rank, finding(&candidate, obstacle.as_str(), detail));
+        let found = finding(&candidate, obstacle.as_str(), detail);
+        if let Some(typo) = typo.map(|(typo, _)| typo) {
+            self.typos.insert((typo, rank.clone()), found.clone());
+            if self.typos.len() > TYPOS_MAX {
+                self.typos.pop_last();
+            }
+        }
+        self.keep(rank, found);
     }
 
     /// The result, without the agent and without notes.
@@ -179,6 +196,7 @@ impl Ranking {
                 .is_some_and(|found| found.spiffe_id != self.expected);
         let more = matches.len().saturating_sub(MATCHES_MAX);
         matches.truncate(MATCHES_MAX);
+        self.add_typos();
         Explanation {
             agent_id: String::new(),
             selectors: self.selectors.iter().map(|s| without_secrets(s)).collect(),
@@ -200,6 +218,33 @@ impl Ranking {
             .flatten()
             .collect(),
         }
+    }
+
+    /// The likeliest typing mistakes replace the last of the other nearest entries.
+    fn add_typos(&mut self) {
+        let typos = std::mem::take(&mut self.typos).into_iter();
+        let mut typos = BTreeMap::from_iter(typos.map(|((_, rank), found)| (rank, found)));
+        self.nearest.retain(|rank, _| !typos.contains_key(rank));
+        while self.nearest.len() + typos.len() > NEAREST_MAX {
+            self.nearest.pop_last();
+        }
+        self.nearest.append(&mut typos);
+    }
+
+    /// If each missing selector is nearly one of the process: the least likely of these mistakes, and what the process has
+    /// in place of the first.
+    fn typo(&self, missing: &[&String]) -> Option<(Typo, &str)> {
+        if missing.len() > MISTYPED_MAX {
+            return None;
+        }
+        let likeliest = |wanted: &&String| {
+            let held = self.selectors.iter();
+            held.filter_map(|held| Some((Typo::between(wanted, held)?, held.as_str())))
+                .min()
+        };
+        let typos: Vec<_> = missing.iter().map(likeliest).collect::<Option<_>>()?;
+        let (worst, _) = typos.iter().max()?;
+        Some((*worst, typos.first()?.1))
     }
 
     fn has_room(&self, rank: &Rank) -> bool {
@@ -287,6 +332,34 @@ mod tests {
             found.nearest[0].detail,
             "it needs k8s:sa:wbe; the process has k8s:sa:web"
         );
+    }
+
+    #[test]
+    fn finish_typo_is_shown_although_many_entries_rank_higher() {
+        for mistyped in [
+            "unix:uuid:1000",
+            "Unix:uid:1000",
+            "unix:uid:10000",
+            "unix:user:1000",
+        ] {
+            let elsewhere = (0..9).map(|n| Candidate {
+                obstacle: Some((Obstacle::Parent, "another parent".into())),
+                ..entry(&format!("a{n}"), &["unix:uid:1000"])
+            });
+            let neighbours =
+                (1..9).map(|n| entry(&format!("b{n}"), &[&format!("unix:uid:100{n}")]));
+            let entries = elsewhere.chain(neighbours).chain([entry("z", &[mistyped])]);
+
+            let found = rank(&["unix:uid:1000"], entries);
+
+            let typo = found.nearest.iter().find(|found| found.entry_id == "z");
+            assert_eq!(
+                typo.expect(mistyped).detail,
+                format!("it needs {mistyped}; the process has unix:uid:1000")
+            );
+            assert_eq!(ids(&found.nearest)[..3], ["a0", "a1", "a2"]);
+            assert_eq!(found.nearest.len(), NEAREST_MAX);
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use chancery_api::chancery::explain::v1::Explanation;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_department::sight::Sight;
-use chancery_explain::{Candidate, Obstacle, Ranking, has_identity};
+use chancery_explain::{Candidate, Obstacle, Ranking, Subject, has_identity};
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Breach, Rule};
 use chancery_raft_store::directory::SERVER_PATH;
@@ -23,6 +23,7 @@ const ELSEWHERE_MAX: usize = 1_000;
 /// Entries that are compared while the state is locked.
 const CHUNK: usize = 256;
 const COLLISIONS_MAX: usize = 5;
+const MISTAKES_MAX: usize = 3;
 
 /// Says why a platform issues an entry to no job.
 pub type PlatformRules = Box<dyn Fn(&Directory, &Entry) -> Option<String> + Send + Sync>;
@@ -118,6 +119,15 @@ pub async fn explain(
         None => {}
     }
     if !has_identity(&explanation, &expected) {
+        // People type these selectors. Each is checked alone, because the rules for several are about entries.
+        let typed = process.selectors.iter().map(text);
+        let mistakes =
+            typed.flat_map(|selector| chancery_explain::warnings(&[selector], Subject::Workload));
+        explanation.notes.extend(
+            mistakes
+                .take(MISTAKES_MAX)
+                .map(|warning| format!("The process's {warning}.")),
+        );
         explanation
             .notes
             .extend(facts.missing_entry(process.path.as_deref()));
@@ -125,6 +135,8 @@ pub async fn explain(
     explanation.notes.extend(facts.collisions(&own, process));
     let rights = facts.rights(&explanation);
     explanation.notes.extend(rights);
+    let values = facts.svid_values(&explanation);
+    explanation.notes.extend(values);
     if !sight.is_whole() {
         explanation
             .notes
@@ -254,6 +266,29 @@ impl Facts<'_> {
             .filter_map(|path| IdRights::of(&self.directory, path).describe())
             .map(|sentence| sentence + ".")
             .collect()
+    }
+
+    /// The claims, subject fields and IP addresses that the process has by its entries.
+    fn svid_values(&self, explanation: &Explanation) -> Vec<String> {
+        let entries = explanation.matches.iter();
+        let mut notes = Vec::new();
+        for entry in entries.filter_map(|found| self.directory.entry(&found.entry_id)) {
+            let values = &entry.svid_values;
+            for (what, list) in [
+                ("JWT-SVIDs the claims", &values.claims),
+                ("X.509-SVIDs the subject fields", &values.subject),
+                ("X.509-SVIDs the IP addresses", &values.ip_addresses),
+            ] {
+                if !list.is_empty() {
+                    notes.push(format!(
+                        "Entry {} gives its {what} {}.",
+                        entry.id,
+                        list.join(", ")
+                    ));
+                }
+            }
+        }
+        notes
     }
 
     fn of_parent(&self, entry: &Entry) -> String {
