@@ -12,7 +12,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 
-use crate::audit::{self, AuditEvent, TraceStep};
+use crate::audit::{self, AuditPage, TraceStep};
 use crate::channel::Channel;
 use crate::connect::DEFAULT_SOCKET;
 use crate::error::{CliError, remedy};
@@ -102,16 +102,18 @@ impl Connection {
         text(CliError::of_call(self.target.server(), status))
     }
 
-    /// The newest `count` events that `audit search` finds with these flags, the newest first, and warnings.
+    /// A page with `count` of the events that `audit search` finds with these flags, and warnings. The first page has an
+    /// empty token.
     ///
     /// # Errors
     /// A flag is invalid, or the server fails.
     pub async fn search_audit(
         &self,
         flags: &[(&str, &str)],
+        page_token: &str,
         count: usize,
-    ) -> Result<(Vec<AuditEvent>, Vec<String>), String> {
-        self.in_session(async |session| audit::newest(session, flags, count).await)
+    ) -> Result<(AuditPage, Vec<String>), String> {
+        self.in_session(async |session| audit::newest(session, flags, page_token, count).await)
             .await
     }
 

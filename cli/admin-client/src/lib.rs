@@ -36,7 +36,7 @@ pub mod text;
 mod version_check;
 pub mod zone;
 
-pub use audit::{AuditEvent, TraceStep};
+pub use audit::{AuditEvent, AuditPage, TraceStep};
 pub use chancery_explain::shell_word;
 pub use connection::{Connection, ConnectionChannel};
 pub use console::Console;

@@ -7,6 +7,8 @@ const IDLE_PER_BUSY = 10;
 const QUICK_MS = 1500;
 const TIMEOUT_MS = 30000;
 const OLD_AFTER_MS = 5000;
+/** A serial number as OpenSSL and browsers print it. Other text may be a secret, and must not leave the page. */
+const SERIAL = /^(serial( number)? ?[=:] ?)?([\da-f]{1,49}( \(0x[\da-f]+\))?|[\da-f]{2}((: ?| )[\da-f]{2}){1,20})$/i;
 
 const { source, period, deferred } = document.body.dataset;
 const live = byId("live");
@@ -23,6 +25,37 @@ function byId(id, page = document) {
   return /** @type {HTMLElement} */ (page.getElementById(id));
 }
 
+/** What stays the same about a node from one update to the next. @param {ChildNode} node */
+function keyOf(node) {
+  return node instanceof Element ? `${node.nodeName} ${node.getAttribute("data-key") ?? node.classList[0] ?? ""}` : node.nodeName;
+}
+
+/**
+ * Pairs the children by their keys, so that a row stays the same row when others appear above it. A row that
+ * the user has opened stays even if it has left the page, until it is closed.
+ * @param {Element} old @param {Element} fresh
+ */
+function updateChildren(old, fresh) {
+  const known = Map.groupBy(old.childNodes, keyOf);
+  const children = [...fresh.childNodes].map((child) => {
+    const same = known.get(keyOf(child))?.shift();
+    if (same) update(same, child);
+    return same ?? child;
+  });
+  for (const gone of [...known.values()].flat()) {
+    if (gone instanceof HTMLTableRowElement && gone.querySelector("details[open]")) {
+      gone.className = "gone";
+      gone.title = "This row has left the page. It stays until you close it.";
+      children.push(gone);
+    } else {
+      gone.remove();
+    }
+  }
+  children.forEach((child, at) => {
+    if (old.childNodes[at] !== child) old.insertBefore(child, old.childNodes[at] ?? null);
+  });
+}
+
 /**
  * Makes `old` look like `fresh`. What is unchanged keeps its focus and selection, forms keep their
  * input, and details stay open.
@@ -30,9 +63,7 @@ function byId(id, page = document) {
  */
 function update(old, fresh) {
   if (old.isEqualNode(fresh)) return;
-  if (old.nodeName !== fresh.nodeName) {
-    old.replaceWith(fresh);
-  } else if (!(old instanceof Element && fresh instanceof Element)) {
+  if (!(old instanceof Element && fresh instanceof Element)) {
     old.nodeValue = fresh.nodeValue;
   } else if (old.nodeName !== "FORM") {
     for (const name of old.getAttributeNames()) {
@@ -41,9 +72,7 @@ function update(old, fresh) {
     for (const { name, value } of fresh.attributes) {
       if (old.getAttribute(name) !== value) old.setAttribute(name, value);
     }
-    const [before, after] = [[...old.childNodes], [...fresh.childNodes]];
-    after.forEach((child, at) => (before[at] ? update(before[at], child) : old.append(child)));
-    before.slice(after.length).forEach((child) => child.remove());
+    updateChildren(old, fresh);
   }
 }
 
@@ -88,7 +117,7 @@ function tick() {
   if (now >= dueAt && !isLoading && !isPaused && !document.hidden) load();
   const time = new Date(updatedAt).toLocaleTimeString();
   const isOld = trouble !== null || isPaused || now - updatedAt > OLD_AFTER_MS;
-  setText(live, isPaused ? `Paused at ${time}` : !hasData ? "No data" : isOld ? `Updated at ${time}` : "Live");
+  setText(live, isPaused ? `Paused at ${time}` : !hasData ? "No data" : isOld ? `Updated at ${time}` : "Updating");
   live.classList.toggle("old", isOld || !hasData);
   const warning = trouble === null ? "" : `${trouble} ${hasData ? `The data below is from ${time}.` : ""}`.trim();
   setText(byId("old"), warning);
@@ -104,7 +133,9 @@ async function credential(text) {
   const token = /eyJ[\w-]+\.[\w-]+\.[\w-]+/.exec(text);
   if (!pem && !token) {
     if (/^[\w-]{1,64}$/.test(text.trim())) return text.trim();
-    throw new Error("This is no certificate, token, decimal serial number or jti.");
+    const serial = text.trim().replace(/\s+/g, " ");
+    if (SERIAL.test(serial)) return serial;
+    throw new Error("This is no certificate, token, serial number or jti.");
   }
   const bytes = Uint8Array.from(pem ? atob(pem[1]) : (token?.[0] ?? ""), (letter) => letter.charCodeAt(0));
   const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", bytes), 0, 16);

@@ -1,10 +1,16 @@
 //! The elements that all pages are made of.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use chancery_admin_client::text;
+use chancery_api::chancery::inspect::v1::Count;
 use maud::{Html, ToHtml, html};
 
 use crate::context::{Context, Problem};
 use crate::pages::Page;
+
+/// A table with more columns shows its rows as blocks in a wider window already.
+const NARROW_COLUMNS_MAX: usize = 5;
 
 /// The colour of a state. Text always says the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,13 +47,28 @@ pub(crate) fn badge(tone: Tone, text: &str) -> Html {
 
 /// A part of a page, with a heading.
 pub(crate) fn section(title: &str, body: impl ToHtml) -> Html {
-    html! { section { h2 { (title) } (body) } }
+    html! { section data-key=(title) { h2 { (title) } (body) } }
 }
 
 /// A heading that begins with `#` is that of a column of numbers. Narrow screens show each row as a block.
+/// An update recognises a row by its first cell.
 pub(crate) fn table<const N: usize>(
     headings: [&str; N],
     rows: impl IntoIterator<Item = [Html; N]>,
+    if_empty: &str,
+) -> Html {
+    let with_key = |row: [Html; N]| {
+        let mut hasher = DefaultHasher::new();
+        row[0].clone().into_string().hash(&mut hasher);
+        (format!("{:x}", hasher.finish()), row)
+    };
+    keyed_table(headings, rows.into_iter().map(with_key), if_empty)
+}
+
+/// The same with a key for each row, for rows whose first cell changes or is not unique.
+pub(crate) fn keyed_table<const N: usize>(
+    headings: [&str; N],
+    rows: impl IntoIterator<Item = (String, [Html; N])>,
     if_empty: &str,
 ) -> Html {
     let columns =
@@ -57,11 +78,11 @@ pub(crate) fn table<const N: usize>(
         return empty(if_empty);
     }
     html! {
-        table {
+        table.wide[N > NARROW_COLUMNS_MAX] {
             thead { tr { @for (is_number, name) in columns { th.number[is_number] scope="col" { (name) } } } }
             tbody {
-                @for row in rows {
-                    tr { @for ((is_number, name), cell) in columns.iter().zip(row) { td.number[*is_number] data-label=(name) { div { (cell) } } } }
+                @for (key, row) in rows {
+                    tr data-key=(key) { @for ((is_number, name), cell) in columns.iter().zip(row) { td.number[*is_number] data-label=(name) { div { (cell) } } } }
                 }
             }
         }
@@ -163,6 +184,17 @@ pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{} {}", number(count), if count == 1 { one } else { many })
 }
 
+/// `3 of 2,000 entries` for a search that does not find all. Older servers do not count its results.
+pub(crate) fn found(matching: Option<Count>, total: u64, one: &str, many: &str) -> String {
+    let all = counted(total, one, many);
+    match matching {
+        None => format!("{all} in all"),
+        Some(count) if count.has_more => format!("More than {} of {all}", number(count.counted)),
+        Some(count) if count.counted == total => all,
+        Some(count) => format!("{} of {all}", number(count.counted)),
+    }
+}
+
 pub(crate) fn duration(seconds: impl TryInto<u64>) -> String {
     text::duration(seconds.try_into().unwrap_or(0))
 }
@@ -223,9 +255,11 @@ pub(crate) fn search(
 
 /// Links to the first page of a search and to the next one.
 pub(crate) fn pager(context: &Context<'_>, page: Page, next_token: &str) -> Html {
-    let [text, department, only] =
-        ["q", "department", "only"].map(|name| (name, context.query.get(name)));
-    let link = |token| context.link(page, &[text, department, only, ("page", token)]);
+    let link = |token| {
+        let pairs = context.query.pairs();
+        let search = pairs.filter(|(name, _)| !["page", "full"].contains(name));
+        context.link(page, &Vec::from_iter(search.chain([("page", token)])))
+    };
     html! {
         p.pager {
             @if !context.query.get("page").is_empty() { a href=(link("")) { "First page" } }
@@ -249,6 +283,18 @@ mod tests {
             [-1, 45, 599, 600].map(outage_budget),
             ["0 s", "45 s", "about 10 min", "about 10 min"]
         );
+    }
+
+    #[test]
+    fn found_names_the_results_and_all() {
+        let text = |count: Option<(u64, bool)>| {
+            let count = count.map(|(counted, has_more)| Count { counted, has_more });
+            found(count, 9_000, "host", "hosts")
+        };
+        assert_eq!(text(Some((9_000, false))), "9,000 hosts");
+        assert_eq!(text(Some((0, false))), "0 of 9,000 hosts");
+        assert_eq!(text(Some((5_000, true))), "More than 5,000 of 9,000 hosts");
+        assert_eq!(text(None), "9,000 hosts in all");
     }
 
     #[test]

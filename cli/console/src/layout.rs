@@ -43,7 +43,7 @@ pub(crate) fn document(
                             h1 { (heading) }
                             @if let Some(content) = content { p.muted { (content.summary) } }
                         }
-                        button #live type="button" aria-pressed="false" title="Pauses the updates" hidden { "Live" }
+                        button #live type="button" aria-pressed="false" title="Pauses the updates" hidden { "Updating" }
                     }
                     div role="status" { p #old .notice.warning hidden {} div #notices { (notices(context, result)) } }
                     noscript { p.notice.plain { "Without scripts, pages do not update. " a href=(full) { "Load all of this page" } } }

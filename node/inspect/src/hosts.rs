@@ -43,7 +43,7 @@ impl Hosts<'_> {
     /// The first `limit` hosts after a sequence number that the query finds and that meet the filter.
     pub async fn find(
         &self,
-        query: &Query<'_>,
+        query: &Query,
         filter: &Filter,
         mut after: u64,
         limit: usize,
@@ -61,6 +61,7 @@ impl Hosts<'_> {
                 && (filter.department.is_empty()
                     || self.department(directory, agent) == filter.department)
                 && (!filter.banned || agent.is_banned())
+                && (!filter.silent || directory.silent_hosts().contains(&agent.sequence))
                 && (!filter.outdated || is_older(&agent.agent_version, env!("CARGO_PKG_VERSION")))
                 && filter.locked_out_within.is_none_or(is_locked_out_within)
         };

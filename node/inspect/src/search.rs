@@ -1,6 +1,7 @@
 //! Finds entries and agents by a text. There is no index: a search reads them in order until its page is
 //! full.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -15,47 +16,54 @@ use crate::host_names::{alias_of, full_name};
 
 /// Results on a page.
 pub const PAGE_SIZE: usize = 50;
+/// Results that are counted. The console repeats its search every few seconds.
+pub const COUNT_MAX: usize = 5_000;
 /// Records that are read while the state is locked: about a millisecond.
 const CHUNK: usize = 8_192;
 
-/// What to search for.
-pub struct Query<'a> {
-    text: &'a str,
-    finder: Finder<'a>,
+/// What to search for. The case of letters does not matter.
+pub struct Query {
+    /// In lower case.
+    text: String,
+    finder: Finder<'static>,
     /// If the text is the beginning of a SPIFFE ID: that of its path, or `None` in another trust domain.
-    path: Option<Option<&'a str>>,
+    path: Option<Option<String>>,
 }
 
-impl<'a> Query<'a> {
+impl Query {
     /// `root` is `spiffe://` and the trust domain.
-    pub fn new(text: &'a str, root: &str) -> Self {
-        let text = text.trim().trim_end_matches('*');
+    pub fn new(text: &str, root: &str) -> Self {
+        let text = text.trim().trim_end_matches('*').to_lowercase();
         let path = text
             .strip_prefix(root)
-            .or(root.starts_with(text).then_some(""));
+            .or(root.starts_with(&text).then_some(""))
+            .map(str::to_owned);
         Self {
-            text,
-            finder: Finder::new(text),
+            finder: Finder::new(&text).into_owned(),
             path: text.starts_with("spiffe://").then_some(path),
+            text,
         }
     }
 
     fn is_in(&self, value: &str) -> bool {
-        value.len() >= self.text.len() && self.finder.find(value.as_bytes()).is_some()
+        self.finder.find(lower(value).as_bytes()).is_some()
     }
 
     fn finds_path(&self, path: &str) -> bool {
-        match self.path {
-            Some(prefix) => prefix.is_some_and(|prefix| path.starts_with(prefix)),
+        match &self.path {
+            Some(prefix) => prefix
+                .as_ref()
+                .is_some_and(|prefix| lower(path).starts_with(prefix)),
             None => self.is_in(path),
         }
     }
 
     fn finds_selector(&self, selector: &Selector) -> bool {
-        let after_type = self.text.strip_prefix(&selector.kind);
+        let after_type = self.text.strip_prefix(&*lower(&selector.kind));
         let value =
             after_type.and_then(|rest| rest.strip_prefix(':').or(rest.is_empty().then_some("")));
-        value.is_some_and(|value| selector.value.starts_with(value)) || self.is_in(&selector.value)
+        value.is_some_and(|value| lower(&selector.value).starts_with(value))
+            || self.is_in(&selector.value)
     }
 
     fn finds_entry(&self, entry: &Entry) -> bool {
@@ -79,23 +87,50 @@ impl<'a> Query<'a> {
     }
 }
 
-/// The entries after a sequence number that the query finds: a page, and one more if there is one.
+/// Copies only a text that has capitals, which few have.
+fn lower(text: &str) -> Cow<'_, str> {
+    let may_change = |byte: u8| byte.is_ascii_uppercase() || !byte.is_ascii();
+    match text.bytes().any(may_change) {
+        true => text.to_lowercase().into(),
+        false => text.into(),
+    }
+}
+
+/// The first `limit` entries after a sequence number that the query finds and that meet the filter.
 pub async fn entries(
     state: &StateHandle,
     sight: &Sight,
-    query: &Query<'_>,
+    query: &Query,
     filter: &Filter,
     after: u64,
+    limit: usize,
 ) -> Vec<Arc<Entry>> {
     let is_found = |directory: &Directory, entry: &Entry| {
         sight.has_path(&entry.spiffe_path)
-            && (entry.admin || !filter.admin) && (entry.downstream || !filter.downstream)
-&& (filter.department.is_empty() || directory.departments().of_path(&entry.spiffe_path).is_some_and(|d| d.name == filter.department))
-&& query.finds_entry(entry)
+            && meets(directory, entry, filter)
+            && query.finds_entry(entry)
             // Otherwise searches would reveal an unused join token, one character after the other.
             && query.finds_entry(&sight.entry_in(directory, entry))
     };
-    scan_entries(state, after, PAGE_SIZE + 1, is_found).await
+    scan_entries(state, after, limit, is_found).await
+}
+
+fn meets(directory: &Directory, entry: &Entry, filter: &Filter) -> bool {
+    let department = || directory.departments().of_path(&entry.spiffe_path);
+    (entry.admin || !filter.admin)
+        && (entry.downstream || !filter.downstream)
+        && (!filter.workloads || is_for_workloads(entry))
+        && (filter.department.is_empty()
+            || department().is_some_and(|found| found.name == filter.department))
+}
+
+/// False for a node alias, and for what an invitation creates for a host or for a department's server.
+fn is_for_workloads(entry: &Entry) -> bool {
+    let is_alias = !entry.downstream && entry.names_hosts();
+    // With any other selectors, a process could receive the identity.
+    let is_server = entry.is_automatic()
+        && matches!(entry.selectors.as_slice(), [only] if only.kind == "chancery" && only.value == "node");
+    entry.admin || !(is_alias || is_server)
 }
 
 /// As [`scan_entries`], for agents.
@@ -173,7 +208,7 @@ mod tests {
             }]
             .into(),
             dns_names: vec!["www.example.org".into()].into(),
-            hint: "outside".into(),
+            hint: "Outside öl".into(),
             ..Entry::default()
         };
         let finds = |text| Query::new(text, "spiffe://example.org").finds_entry(&entry);
@@ -187,9 +222,13 @@ mod tests {
             "uid:1000",
             "www",
             "side",
+            "SHOP/Web",
+            "Unix:UID:10",
+            "outside ÖL",
         ];
         let beginnings = [
             "spiffe://exam",
+            "SPIFFE://Example.org/Shop",
             "spiffe://example.org/sh",
             "spiffe://example.org/shop/*",
         ];

@@ -13,11 +13,12 @@ mod source;
 mod times;
 mod trace;
 mod verify;
+mod words;
 
 use clap::Subcommand;
 
-pub use self::newest::AuditEvent;
 pub use self::newest::newest;
+pub use self::newest::{AuditEvent, AuditPage};
 use self::source::Place;
 pub use self::source::Reading;
 pub use self::times::Moment;
@@ -31,7 +32,7 @@ use crate::session::Session;
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Finds events in the logs of all servers
-    Search(search::Search),
+    Search(Box<search::Search>),
     /// Shows who received a certificate or token, and who allowed that
     Trace(trace::Trace),
     /// Prints the last events of all servers as JSON Lines
@@ -77,6 +78,7 @@ pub fn read_as_every_input(bytes: &[u8]) {
     let _ = trace::fingerprint_of(bytes);
     let text = String::from_utf8_lossy(bytes);
     let _ = (times::Moment::parse(&text), search::serials(&text));
+    let _ = (words::matches(&text), newest::Older::parse(&text));
     if let Ok(event) = serde_json::from_slice(bytes) {
         assert!(!pretty::summary(&event).contains(['\n', '\u{1b}']));
     }

@@ -11,7 +11,7 @@ use num_bigint::BigUint;
 
 use super::source::{log_name, logs_or_default};
 use super::times::Moment;
-use super::{Place, hosts, missing_nodes, pretty};
+use super::{Place, hosts, missing_nodes, pretty, words};
 use crate::all_contexts::AllContexts;
 use crate::error::CliError;
 use crate::estate;
@@ -21,6 +21,8 @@ use crate::session::{Session, request};
 
 /// Fields with the SPIFFE ID that an event is about.
 const ID_FIELDS: [&str; 2] = ["id", "spiffe_id"];
+/// The same for any kind of object.
+const NAME_FIELDS: [&str; 4] = ["id", "spiffe_id", "name", "method"];
 /// Fields with the caller.
 const ACTOR_FIELDS: [&str; 2] = ["actor", "caller"];
 /// Fields with the name of a department, or with one of its SPIFFE IDs.
@@ -42,6 +44,9 @@ pub struct Search {
     /// The same for this SPIFFE ID and all below it
     #[arg(long = "spiffeIDPrefix", value_name = "ID")]
     prefix: Option<String>,
+    /// What the event is about: the name of a host, a department, a swarm or another object, a path, or a gRPC method
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
     /// Changes of this department's objects, and credentials of its SPIFFE IDs; needs a server, also with -dir
     #[arg(long, value_name = "NAME")]
     department: Option<String>,
@@ -60,7 +65,7 @@ pub struct Search {
     /// Who made the call: a SPIFFE ID, the name of a host, user:PROVIDER:NAME, job:NAME, uid:N on the admin socket, registrar, automatic or anonymous
     #[arg(long, value_name = "ACTOR")]
     actor: Option<String>,
-    /// Name of the event, such as state_changed or attestation_refused
+    /// Name of the event, such as attestation_refused, or its words in the console, such as "deleted entry"
     #[arg(long, value_name = "NAME")]
     event: Option<String>,
     /// Earliest time: 2026-01-31T12:00:00Z, a day in UTC like 2026-01-31, or an age like 90m or 7d
@@ -165,16 +170,20 @@ impl Search {
         session: &mut Session<'_, '_>,
     ) -> Result<Filter, CliError> {
         let mut filter = self.filter(session.now_unix_s())?;
-        if self.place.is_server()
-            && let Some(actors) = filter
-                .matches
-                .iter_mut()
-                .find(|wanted| wanted.fields == ACTOR_FIELDS)
-            && let Some(name) = actors.values.first().filter(|name| may_name_host(name))
-        {
-            let id = host_names::agent_id(session, name).await?;
-            let former = hosts::former(session, name, filter.since).await?;
-            actors.values.extend(former.into_iter().chain(id));
+        for wanted in filter.matches.iter_mut().filter(|_| self.place.is_server()) {
+            let is_about = wanted.fields == NAME_FIELDS;
+            let Some(name) = wanted.values.first().cloned() else {
+                continue;
+            };
+            if (is_about || wanted.fields == ACTOR_FIELDS) && may_name_host(&name) {
+                let id = host_names::agent_id(session, &name).await?;
+                let former = hosts::former(session, &name, filter.since).await?;
+                wanted.values.extend(former.into_iter().chain(id));
+            }
+            if is_about && name.starts_with('/') {
+                let id = format!("spiffe://{}{name}", trust_domain(session).await?);
+                wanted.values.push(id);
+            }
         }
         if let Some(name) = &self.department {
             filter
@@ -212,6 +221,7 @@ impl Search {
         add(&["user"], &self.user);
         add(&["entry"], &self.entry);
         add(&ID_FIELDS, &self.spiffe_id);
+        add(&NAME_FIELDS, &self.name);
         if let Some(prefix) = &self.prefix {
             matches.push(Match {
                 is_prefix: true,
@@ -242,11 +252,7 @@ impl Search {
                 None => Match::new(&ACTOR_FIELDS, &actor),
             });
         }
-        matches.extend(
-            self.event
-                .as_deref()
-                .map(|name| Match::new(&["event"], name)),
-        );
+        matches.extend(self.event.iter().flat_map(|text| words::matches(text)));
         let since = self.since.map(|since| since.start(now_unix_s));
         let until = self.until.map(|until| until.end(now_unix_s));
         if until.is_some_and(|until| Some(until) < since) {
@@ -297,11 +303,15 @@ pub(super) async fn trust_domain(session: &mut Session<'_, '_>) -> Result<String
 
 /// What a serial number may be in decimal. OpenSSL and browsers show it in hexadecimal.
 pub(super) fn serials(text: &str) -> Option<Vec<String>> {
-    let text = text.trim().to_lowercase();
+    // `openssl x509 -serial` prints `serial=1234`. With `-text` it is `Serial Number: 12:34` or `4660 (0x1234)`.
+    let text = String::from_iter(text.to_lowercase().split_whitespace());
     let digits = text
+        .split_once("(0x")
+        .map_or(text.as_str(), |(decimal, _)| decimal)
         .trim_start_matches("serial=")
+        .trim_start_matches("serialnumber:")
         .trim_start_matches("0x")
-        .replace([':', ' '], "");
+        .replace(':', "");
     let in_radix = |radix| BigUint::parse_bytes(digits.as_bytes(), radix).map(|n| n.to_string());
     let values: Vec<_> = [10, 16]
         .into_iter()
@@ -309,4 +319,24 @@ pub(super) fn serials(text: &str) -> Option<Vec<String>> {
         .filter_map(in_radix)
         .collect();
     (!values.is_empty()).then_some(values)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn serials_each_form_of_openssl_has_the_decimal_number() {
+        for text in [
+            "4779",
+            "serial=12AB\n",
+            "0x12ab",
+            "12:AB",
+            "Serial Number:\n    00:12:\n    ab",
+            "Serial Number: 4779 (0x12ab)",
+        ] {
+            assert!(serials(text).unwrap().contains(&"4779".into()), "{text}");
+        }
+        assert_eq!(serials("serial="), None);
+    }
 }

@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::pretty::{self, field};
+use super::search::serials;
 use super::{Place, Reading};
 use crate::error::CliError;
 use crate::input;
@@ -105,13 +106,17 @@ pub struct TraceStep {
     pub lines: Vec<String>,
 }
 
-/// The trace of the credential with this fingerprint, decimal serial number or `jti`.
+/// The trace of the credential with this fingerprint, serial number or `jti`.
 pub async fn steps(
     session: &mut Session<'_, '_>,
     credential: &str,
 ) -> Result<Vec<TraceStep>, CliError> {
     let reading = Reading::of_server(session, Cursor::default()).await?;
-    let wanted = Match::new(&["fingerprint", "serial", "jti", "credential"], credential);
+    let mut wanted = Match::new(&["fingerprint", "serial", "jti", "credential"], credential);
+    let numbers = serials(credential).unwrap_or_default().into_iter();
+    wanted
+        .values
+        .extend(numbers.filter(|number| number != credential));
     let chain = Searcher { session, reading }.chain(wanted).await?;
     Ok(chain.iter().map(Link::described).collect())
 }
@@ -143,11 +148,8 @@ struct Searcher<'s, 'h, 'p> {
 impl Searcher<'_, '_, '_> {
     /// The chain of the credential whose event meets this condition.
     async fn chain(&mut self, wanted: Match) -> Result<Vec<Link>, CliError> {
-        let name = format!(
-            "{} {}",
-            wanted.fields.join(" or "),
-            wanted.values.join(" or ")
-        );
+        let typed = wanted.values.first().map_or("", String::as_str);
+        let name = format!("{} {typed}", wanted.fields.join(" or "));
         let events = self.events(LogName::Issuance, vec![wanted], None).await?;
         let Some(svid) = events.first().cloned() else {
             self.reading.check_answered()?;

@@ -3,9 +3,13 @@
 //   pages URL [FOLDER]   follows links to every kind of page, checks each, and prints their text; saves
 //                        screenshots in FOLDER
 //   kill URL PID         kills a node, and prints how long the open cluster page takes to show that
-//   trace URL FILE       pastes a certificate, and prints its trace
+//   trace URL FILE       pastes a certificate and its serial number, and prints their traces
+//   open URL COMMAND     opens the first audit event, runs a shell command that adds more than a page of others, and
+//                        prints the row that is then open
 
 import assert from "node:assert/strict";
+import { execSync } from "node:child_process";
+import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 
 import axe from "axe-core";
@@ -18,6 +22,8 @@ const VIEWS = [
   { name: "dark", colorScheme: "dark", width: 1280 },
   { name: "narrow", colorScheme: "light", width: 400 },
 ];
+/** Each is just above a width at which the layout changes, or is half of a common screen. */
+const WIDTHS = [640, 793, 840, 1017, 1089, 1249];
 
 const [command, url, argument] = process.argv.slice(2);
 const browser = await chromium.launch({
@@ -32,7 +38,7 @@ try {
   page.on("dialog", (dialog) => problems.push(`a script ran: ${dialog.message()}`));
   page.on("console", (message) => /Content Security|Trusted/.test(message.text()) && problems.push(message.text()));
   page.on("request", (request) => request.url().startsWith(url) || problems.push(`it loads ${request.url()}`));
-  await { pages, kill, trace }[command](page);
+  await { pages, kill, trace, open }[command](page);
   assert.deepEqual(problems, []);
 } finally {
   await browser.close();
@@ -70,9 +76,17 @@ async function check(page, kind) {
     const { violations } = await page.evaluate(() => globalThis.axe.run({ preload: false }));
     const texts = violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}: ${nodes[0].failureSummary}`);
     assert.deepEqual(texts, [], `${kind}, ${name}: ${texts}`);
-    const needed = await page.evaluate(() => globalThis.document.documentElement.scrollWidth);
-    assert.ok(needed <= width, `${kind}, ${name}: it needs ${needed} pixels`);
+    await checkWidth(page, kind, width);
   }
+  for (const width of WIDTHS) await checkWidth(page, kind, width);
+}
+
+async function checkWidth(page, kind, width) {
+  await page.setViewportSize({ width, height: 800 });
+  const tooWide = await page.locator("html, section, .figures > div").evaluateAll((boxes) => {
+    return boxes.filter((box) => box.scrollWidth > box.clientWidth).map((box) => box.innerText.slice(0, 60));
+  });
+  assert.deepEqual(tooWide, [], `${kind} overflows at ${width} pixels: ${tooWide}`);
 }
 
 async function kill(page) {
@@ -88,14 +102,37 @@ async function kill(page) {
   assert.ok(updates <= UPDATES_MAX, `it took ${updates} updates`);
   console.log(`shown after ${Date.now() - killedAt} ms`);
 
+  await page.goto(url);
+  const health = page.locator(".figures > div").first();
+  await health.getByText("1 server unreachable").waitFor();
+  await health.getByText(/2 of 3 servers ready, node \d is the leader/).waitFor();
+
   await page.context().setOffline(true);
   await page.getByText(/The console does not answer.*The data below is from/).waitFor();
 }
 
 async function trace(page) {
+  const pem = readFileSync(argument, "utf8");
+  const serial = new X509Certificate(pem).serialNumber;
+  for (const pasted of [pem, `serial=${serial}\n`, `Serial Number:\n    ${serial.match(/../g).join(":")}`]) {
+    await page.goto(`${url}1/audit`);
+    await page.locator("textarea").fill(pasted);
+    await page.getByRole("button", { name: "Trace" }).click();
+    console.log(await page.locator("ol.trace").innerText());
+    if (pasted === pem) assert.match(page.url(), /\?credential=[0-9a-f]{32}$/);
+  }
+}
+
+async function open(page) {
   await page.goto(`${url}1/audit`);
-  await page.locator("textarea").fill(readFileSync(argument, "utf8"));
-  await page.getByRole("button", { name: "Trace" }).click();
-  console.log(await page.locator("ol.trace").innerText());
-  assert.match(page.url(), /\?credential=[0-9a-f]{32}$/);
+  const row = page.locator("tr", { has: page.locator("details[open]") });
+  await page.locator(".events summary").first().click();
+  const before = await row.textContent();
+  execSync(argument);
+  await page.locator("tr.gone").waitFor();
+  assert.equal(await row.textContent(), before);
+  console.log(before);
+
+  await row.locator("summary").click();
+  await page.locator("tr.gone").waitFor({ state: "detached" });
 }

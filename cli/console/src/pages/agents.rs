@@ -4,10 +4,11 @@ use chancery_admin_client::text;
 use chancery_api::chancery::explain::v1::{Explanation, Finding};
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use chancery_api::chancery::inspect::v1::{AgentDetails, GetAgentRequest, GetExplanationRequest};
+use chancery_api::chancery::lock::v1::Lock;
 use chancery_api::spire::api::types::Agent;
 use maud::{Html, html};
 
-use super::{Content, Page, identities};
+use super::{Content, Page, identities, locks};
 use crate::context::{Context, Problem};
 use crate::html::{self, Tone, badge, chips, counted, moment, muted, or_dash, plain};
 
@@ -40,15 +41,13 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
         section { (table(context, &found.agents, if_empty)) }
         (html::pager(context, Page::Agents, &found.next_page_token))
     };
-    let summary = counted(found.total, "host", "hosts");
+    let summary = html::found(found.matching, found.total, "host", "hosts");
     let flag = FILTERS
         .iter()
         .find(|filter| filter.0 == context.query.get("only"))
         .map_or("", |filter| filter.2);
-    let flags = [
-        ("department", context.query.get("department")),
-        ("", context.query.get("q")),
-    ];
+    let department = context.query.get("department").to_lowercase();
+    let flags = [("department", &*department), ("", context.query.get("q"))];
     Ok(Content {
         heading: None,
         summary,
@@ -63,7 +62,14 @@ pub(super) async fn one(context: &Context<'_>) -> Result<Content, Problem> {
     };
     let found = context
         .call(async |channel| InspectClient::new(channel).get_agent(request).await)
-        .await?;
+        .await;
+    let found = match found {
+        Err(missing @ Problem::Invalid(_)) => {
+            let locks = locks::of(context, context.query.get("id")).await?;
+            return evicted(context, &locks).ok_or(missing);
+        }
+        found => found?,
+    };
     let Some(
         details @ AgentDetails {
             agent: Some(agent), ..
@@ -98,7 +104,9 @@ pub(super) async fn one(context: &Context<'_>) -> Result<Content, Problem> {
         ("Department", plain(&details.department)),
         ("Version", plain(&agent.agent_version)),
     ]);
+    let locks = locks::of(context, &id).await?;
     let body = html! {
+        (locks::notices(&locks, host.status == "locked", context.now))
         section { (facts) }
         (html::section("Explain", html! { (form(context, &id, &selectors)) (html::or_notice(explained)) }))
         (html::section("Entries", html! {
@@ -125,6 +133,22 @@ pub(super) async fn one(context: &Context<'_>) -> Result<Content, Problem> {
         summary,
         body,
         commands,
+    })
+}
+
+/// The page of a host of which only a lock is left.
+fn evicted(context: &Context<'_>, locks: &[Lock]) -> Option<Content> {
+    let lock = locks.iter().find(|lock| !lock.host_name.is_empty())?;
+    let facts = html::facts([
+        ("Agent ID", html::spiffe_id(context.query.get("id"))),
+        ("Department", plain(&lock.department)),
+    ]);
+    Some(Content {
+        heading: Some(lock.host_name.clone()),
+        summary: "This host was evicted or removed. Its lock keeps it from joining again."
+            .to_owned(),
+        body: html! { (locks::notices(locks, true, context.now)) section { (facts) } },
+        commands: vec![context.command("lock show", &[("", &lock.host_name)])],
     })
 }
 

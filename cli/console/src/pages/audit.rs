@@ -9,12 +9,13 @@ use crate::context::{Caller, Context, Problem};
 use crate::html::{self, Tone, badge, moment, number, or_dash, plain};
 
 const EVENTS_MAX: usize = 50;
-/// Flags of `audit search`, with label and example. No other parameter becomes a flag: `-dir` reads files.
+/// Flags of `audit search`, with label and example. Each accepts what the column with its label shows.
+/// No other parameter becomes a flag: `-dir` reads files.
 const FIELDS: [(&str, &str, &str); 4] = [
-    ("spiffeID", "SPIFFE ID", "spiffe://…"),
-    ("actor", "Actor", "uid:1000"),
-    ("event", "Event", "state_changed"),
     ("since", "Since", "90m, 7d or a date"),
+    ("actor", "Who", "uid:1000, or a host"),
+    ("event", "Did what", "deleted entry"),
+    ("name", "To what", "SPIFFE ID or name"),
 ];
 const LOGS: [(&str, &str); 3] = [
     ("admin", "Changes"),
@@ -23,11 +24,11 @@ const LOGS: [(&str, &str); 3] = [
 ];
 
 pub(super) async fn search(context: &Context<'_>, caller: &Caller) -> Content {
-    let log = LOGS
+    let (log, log_title) = LOGS
         .into_iter()
         .find(|(log, _)| *log == context.query.get("log"))
-        .unwrap_or(LOGS[0])
-        .0;
+        .unwrap_or(LOGS[0]);
+    let if_empty = format!("No event in the log {log_title} matches.");
     let flags = FIELDS.map(|(name, ..)| (name, context.query.get(name)));
     let flags: Vec<_> = flags
         .into_iter()
@@ -40,23 +41,29 @@ pub(super) async fn search(context: &Context<'_>, caller: &Caller) -> Content {
             html::empty("The result of verification needs the role auditor in all departments.")
         }
     };
-    let body = html! {
+    let tools = html! {
         div.pair {
             (html::section("Verification", checks))
             (html::section("Trace a credential", trace_form(context)))
         }
+    };
+    // After a search or a click on the next page, the events must be in view.
+    let is_search = ["log", "page"].map(|name| context.query.get(name)) != ["", ""];
+    let body = html! {
+        @if !is_search { (tools) }
         (html::section("Events", html! {
             form.fields role="search" action=(context.link(Page::Audit, &[])) {
                 label { "Log" select name="log" { @for (name, title) in LOGS { option value=(name) selected[name == log] { (title) } } } }
                 @for (name, label, example) in FIELDS { label { (label) input name=(name) value=(context.query.get(name)) placeholder=(example) spellcheck="false"; } }
                 button { "Search" }
             }
-            (events(context, &flags, "No event matches.").await)
+            (events(context, Page::Audit, &flags, &if_empty).await)
         }))
+        @if is_search { (tools) }
     };
     Content {
         heading: None,
-        summary: format!("The newest {EVENTS_MAX} events of all servers. Times are in UTC."),
+        summary: "The events of all servers, the newest first. Times are in UTC.".to_owned(),
         body,
         commands: vec![
             context.command("audit search", &flags),
@@ -93,20 +100,28 @@ pub(super) async fn trace(context: &Context<'_>) -> Content {
     }
 }
 
-/// A table of the newest events that `audit search` finds with these flags.
-pub(super) async fn events(context: &Context<'_>, flags: &[(&str, &str)], if_empty: &str) -> Html {
+/// A page of the events that `audit search` finds with these flags, the newest first.
+pub(super) async fn events(
+    context: &Context<'_>,
+    page: Page,
+    flags: &[(&str, &str)],
+    if_empty: &str,
+) -> Html {
     if !context.wants_slow_parts() {
         return html::loading();
     }
     let found = context
         .connection()
-        .search_audit(flags, EVENTS_MAX)
+        .search_audit(flags, context.query.get("page"), EVENTS_MAX)
         .await
         .map_err(Problem::Invalid);
-    html::or_notice(found.map(|(events, warnings)| {
+    html::or_notice(found.map(|(found, warnings)| {
+        let rows = found.events.iter();
+        let rows = rows.map(|one| (one.key.clone(), event::row(context, one)));
         html! {
             @for warning in &warnings { (html::notice(Tone::Warning, warning)) }
-            div.events { (html::table(event::HEADINGS, events.iter().map(|one| event::row(context, one)), if_empty)) }
+            div.events { (html::keyed_table(event::HEADINGS, rows, if_empty)) }
+            (html::pager(context, page, &found.next_token))
         }
     }))
 }

@@ -41,14 +41,14 @@ pub(super) async fn timelines(context: &Context<'_>) -> Result<Content, Problem>
         .collect();
     let holders = join_all(kinds.iter().map(|(kind, _)| holders(context, kind))).await;
     let body = html! {
-        @if all.is_empty() { (html::empty("The leader has not created an authority yet. `chancery cluster status` says why.")) }
+        @if all.is_empty() { (html::empty("The leader has not created an authority yet. `chancery status` says why.")) }
         @for ((kind, title), holders) in kinds.iter().zip(&holders) { (html::section(title, table(&of_kind(*kind), holders, context.now))) }
     };
     Ok(Content {
         heading: None,
         summary: "The keys that sign. A bar is an authority's life, and turns pale when its successor takes over. The line is now.".to_owned(),
         body,
-        commands: kinds.iter().map(|(kind, _)| context.command(&format!("localauthority {kind} show"), &[])).collect(),
+        commands: vec![context.command("localauthority list", &[])],
     })
 }
 
@@ -110,7 +110,7 @@ fn table(authorities: &[&AuthorityDetails], holders: &Holders, now: i64) -> Html
             held_by(authority, holders, now),
         ]
     };
-    html! { div.authorities { (html::table(["Authority", "Life", "Next rotation", "Key", "Holders of its SVIDs"], authorities.iter().map(row), "")) } }
+    html! { div.authorities { (html::keyed_table(["Authority", "Life", "Next rotation", "Key", "Holders of its SVIDs"], authorities.iter().map(|one| (one.authority_id.clone(), row(one))), "")) } }
 }
 
 fn rotation(authority: &AuthorityDetails, now: i64) -> Html {

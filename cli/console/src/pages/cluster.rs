@@ -40,19 +40,14 @@ pub(super) async fn nodes(context: &Context<'_>) -> Result<Content, Problem> {
             status.trust_domain, status.feature_level, status.node_id
         ),
         body,
-        commands: vec![context.command("cluster status", &[])],
+        commands: vec![context.command("status -verbose", &[])],
     })
 }
 
 fn figures(status: &StatusResponse, now: i64) -> Html {
-    let health = health::of(status);
-    let leader = status
-        .members
-        .iter()
-        .find(|member| Some(&member.id) == status.leader.as_ref());
-    let leader = match leader {
-        Some(leader) if leader.reachable => plain(format!("Node {}", leader.id)),
-        Some(leader) => html! { span.bad { "Node " (leader.id) " does not answer" } },
+    let (tone, verdict) = health::verdict(status);
+    let leader = match health::leader(status) {
+        Some(id) => plain(format!("Node {id}")),
         None => html! { span.bad { "None" } },
     };
     let limit = status
@@ -75,7 +70,7 @@ fn figures(status: &StatusResponse, now: i64) -> Html {
     html::figures([
         (
             "Health",
-            html! { span.capital.(Tone::of(health).class()) { (health) } },
+            html! { span.(tone.class()) { (verdict) } },
             format!(
                 "{} of {} servers ready",
                 health::ready_nodes(status),

@@ -75,6 +75,7 @@ pub(super) async fn one(context: &Context<'_>) -> Result<Content, Problem> {
             (USES[1], agents, String::new()),
             (USES[2], signatures, "on the server that answers".to_owned()),
         ]))
+        (html::section("Identities", html::or_notice(identities::of_department(context, name).await)))
         (html::section("Limits", limits(&department)))
         (html::section("Clusters", estate::table(&clusters, context.now, "It has no cluster of its own. `chancery invite department` invites one.")))
         (html::section("Roles", html::or_notice(roles(context, name).await)))

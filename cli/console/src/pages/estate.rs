@@ -20,6 +20,16 @@ pub(super) struct Row {
     has_counts: bool,
     /// Why its report is missing.
     problem: Option<Problem>,
+    /// Only a cluster that the console calls has one. A report does not name the leader.
+    live: Option<Live>,
+}
+
+/// What the status of a cluster has beyond a report.
+#[derive(Clone)]
+struct Live {
+    verdict: String,
+    /// `node 1 is the leader`.
+    leader: String,
 }
 
 /// What one connection returned.
@@ -120,7 +130,10 @@ pub(super) fn table(rows: &[Row], now: i64, if_empty: &str) -> Html {
                 0 => or_dash(""),
                 nodes if report.health == "unknown" => muted(format!("? of {nodes}")),
                 nodes => {
-                    html! { span.whole { (report.ready_nodes) (muted(format!(" of {nodes}"))) } }
+                    html! {
+                        span.whole { (report.ready_nodes) (muted(format!(" of {nodes}"))) }
+                        @if let Some(live) = &row.live { (remark(&live.leader)) }
+                    }
                 }
             },
             known(report.entries),
@@ -204,6 +217,13 @@ async fn try_answer(context: &Context<'_>, own: Row) -> Result<Answer, Problem> 
     let counts = activity
         .as_ref()
         .map_or((0, 0), |activity| (activity.entries, activity.agents));
+    let live = Live {
+        verdict: health::verdict(&status).1,
+        leader: match health::leader(&status) {
+            Some(id) => format!("node {id} is the leader"),
+            None => "no leader".to_owned(),
+        },
+    };
     let report = ClusterReport {
         health: health::of(&status).to_owned(),
         nodes: status.members.len() as u32,
@@ -226,6 +246,7 @@ async fn try_answer(context: &Context<'_>, own: Row) -> Result<Answer, Problem> 
         own: Some(Row {
             report,
             has_counts: activity.is_ok(),
+            live: Some(live),
             problem,
             ..own
         }),
@@ -302,14 +323,7 @@ fn joined(mut answers: Vec<Answer>) -> Vec<Row> {
 fn totals(rows: &[Row], now: i64) -> Html {
     let reports = || rows.iter().map(|row| &row.report);
     let sum = |count: fn(&ClusterReport) -> u64| reports().map(count).fold(0, u64::saturating_add);
-    let troubled = rows.iter().filter(|row| tone(row) >= Tone::Warning).count() as u64;
-    let worst = rows.iter().map(tone).max().unwrap_or(Tone::Good);
-    let state = match troubled {
-        0 => html! { span.good { "Healthy" } },
-        _ => {
-            html! { span.(worst.class()) { (counted(troubled, "needs attention", "need attention")) } }
-        }
-    };
+    let (tone, headline, details) = headline(rows);
     let budget = reports()
         .filter_map(|report| report.outage_budget_seconds)
         .min();
@@ -318,15 +332,11 @@ fn totals(rows: &[Row], now: i64) -> Html {
         .filter(|expiry| expiry.0 != 0)
         .min();
     let (expires_at, expiring) = expiry.unwrap_or_default();
-    let nodes = nodes(rows);
     html::figures([
         (
             "Health",
-            state,
-            format!(
-                "{}, {nodes}",
-                counted(rows.len() as u64, "cluster", "clusters")
-            ),
+            html! { span.(tone.class()) { (headline) } },
+            details,
         ),
         match rows.iter().any(|row| row.has_counts) {
             true => (
@@ -352,21 +362,45 @@ fn totals(rows: &[Row], now: i64) -> Html {
     ])
 }
 
-/// A cluster that does not answer or report has an unknown number of ready nodes.
-fn nodes(rows: &[Row]) -> String {
-    let known = || {
-        rows.iter()
-            .map(|row| &row.report)
-            .filter(|report| report.nodes > 0 && report.health != "unknown")
+/// The state of the cluster that is worst off, or else of the first: its tone, a few words, and a remark.
+fn headline(rows: &[Row]) -> (Tone, String, String) {
+    let mut troubled = Vec::from_iter(rows.iter().filter(|row| tone(row) >= Tone::Warning));
+    troubled.sort_by_key(|row| std::cmp::Reverse(tone(row)));
+    let Some(row) = troubled.first().copied().or(rows.first()) else {
+        return (Tone::Plain, String::new(), String::new());
     };
-    let sum = |count: fn(&ClusterReport) -> u32| number(known().map(count).map(u64::from).sum());
-    match rows.len() - known().count() {
-        0 => format!(
-            "{} of {} servers ready",
-            sum(|r| r.ready_nodes),
-            sum(|r| r.nodes)
-        ),
-        silent => format!("{silent} without an answer"),
+    let report = &row.report;
+    let mut details = Vec::new();
+    if report.nodes > 0 && report.health != "unknown" {
+        let (ready, nodes) = (report.ready_nodes, report.nodes);
+        details.push(format!("{ready} of {nodes} servers ready"));
+    }
+    details.extend(row.live.as_ref().map(|live| live.leader.clone()));
+    let mut remark = format!("cluster {}", name(report));
+    if !details.is_empty() {
+        remark += &format!(": {}", details.join(", "));
+    }
+    if troubled.len() > 1 {
+        let more = troubled.len() as u64 - 1;
+        let more = counted(more, "more cluster has", "more clusters have");
+        remark += &format!("; {more} a problem");
+    }
+    (tone(row), verdict(row), remark)
+}
+
+fn verdict(row: &Row) -> String {
+    let report = &row.report;
+    let missing = report.nodes.saturating_sub(report.ready_nodes);
+    match (&row.live, &*report.health) {
+        (Some(live), _) => live.verdict.clone(),
+        (None, "no answer") => "No answer".to_owned(),
+        (None, "refused") => "Access refused".to_owned(),
+        (None, "unknown") => "Stopped reporting".to_owned(),
+        (None, "no report") => "No report".to_owned(),
+        _ if missing > 0 => format!("{} not ready", counted(missing.into(), "server", "servers")),
+        (None, "healthy") => "Healthy".to_owned(),
+        (None, health) if report.conditions.is_empty() => format!("Reports {health}"),
+        _ => health::of_conditions(&report.conditions).1,
     }
 }
 
@@ -401,6 +435,33 @@ mod tests {
             link: is_called.then(String::new),
             ..Row::default()
         }
+    }
+
+    #[test]
+    fn headline_is_that_of_the_worst_cluster() {
+        let with = |name: &str, health: &str, ready_nodes, nodes| {
+            let mut row = row(name, 0, false);
+            row.report.health = health.into();
+            (row.report.ready_nodes, row.report.nodes) = (ready_nodes, nodes);
+            row
+        };
+        let rows = [
+            with("a", "healthy", 3, 3),
+            with("b", "warning", 2, 3),
+            with("c", "no answer", 0, 0),
+        ];
+        let shown = [1, 2, 3].map(|count| {
+            let (tone, words, remark) = headline(&rows[..count]);
+            format!("{tone:?}: {words}; {remark}")
+        });
+        assert_eq!(
+            shown,
+            [
+                "Good: Healthy; cluster a: 3 of 3 servers ready",
+                "Warning: 1 server not ready; cluster b: 2 of 3 servers ready",
+                "Bad: No answer; cluster c; 1 more cluster has a problem"
+            ]
+        );
     }
 
     #[test]

@@ -27,8 +27,7 @@ const HIDDEN: [&str; 11] = [
 pub(super) fn row(context: &Context<'_>, event: &AuditEvent) -> [Html; 4] {
     let (fields, time) = (&event.fields, text::rfc3339(event.time));
     let (before, after) = (&fields["before"], &fields["after"]);
-    let who =
-        first([&fields["actor"], &fields["caller"], &fields["minter"]]).unwrap_or("automatic");
+    let who = first([&fields["actor"], &fields["caller"]]);
     let object = first([
         &after["spiffe_id"],
         &before["spiffe_id"],
@@ -53,9 +52,9 @@ pub(super) fn row(context: &Context<'_>, event: &AuditEvent) -> [Html; 4] {
     };
     [
         html! { time datetime=(time) { (time.replace('T', " ").trim_end_matches('Z')) } },
-        named(who),
+        who.map_or_else(|| html::or_dash(""), named),
         html! {
-            (action(fields))
+            (event.action)
             @if let Some(credential) = fields["fingerprint"].as_str() {
                 " " a.inline href=(context.link(Page::Trace, &[("credential", credential)])) { "Trace" }
             }
@@ -74,26 +73,6 @@ fn first<const N: usize>(values: [&Value; N]) -> Option<&str> {
         .into_iter()
         .filter_map(Value::as_str)
         .find(|text| !text.is_empty())
-}
-
-/// `updated entry`, `received workload x509 svid`.
-fn action(fields: &Value) -> String {
-    let [event, action, object] =
-        ["event", "action", "object"].map(|name| fields[name].as_str().unwrap_or_default());
-    let is_rekey = ["before", "after"]
-        .iter()
-        .any(|state| fields[state]["kind"] == "rekey");
-    match event {
-        "state_changed" if object == "lock" && is_rekey => format!("{action} rekey"),
-        "state_changed" => format!("{action} {object}"),
-        "call_refused" => "was refused".to_owned(),
-        _ if fields["fingerprint"].is_string() && event != "svid_withheld" => {
-            format!("received {event}")
-        }
-        _ => event.to_owned(),
-    }
-    .replace('_', " ")
-    .replace("svid", "SVID")
 }
 
 /// Nothing for an empty value.

@@ -10,7 +10,7 @@ use chancery_conditions::catalogue;
 use maud::{Html, html};
 
 use crate::context::{Context, Problem};
-use crate::html::{Tone, badge, moment, prose};
+use crate::html::{Tone, badge, counted, moment, prose};
 
 const KINDS_MAX: usize = 50;
 const CAUSES_MAX: usize = 16;
@@ -36,25 +36,61 @@ pub(super) async fn activity(context: &Context<'_>) -> Result<GetActivityRespons
 
 /// In the words that downstream clusters report.
 pub(super) fn of(status: &StatusResponse) -> &'static str {
-    let ready = ready_nodes(status);
-    let voters = status
-        .members
-        .iter()
-        .filter(|member| member.role != "learner");
-    let (answering, silent): (Vec<_>, Vec<_>) = voters.partition(|member| member.reachable);
-    if ready == 0
-        || answering.len() <= silent.len()
-        || status.conditions.iter().any(|c| c.severity == "critical")
-    {
-        "critical"
-    } else if ready < status.members.len()
-        || status.leader.is_none()
-        || !status.conditions.is_empty()
-    {
-        "warning"
-    } else {
-        "healthy"
+    match verdict(status).0 {
+        Tone::Bad => "critical",
+        Tone::Good => "healthy",
+        Tone::Plain | Tone::Warning => "warning",
     }
+}
+
+/// The worst thing about a cluster, in a few words.
+pub(super) fn verdict(status: &StatusResponse) -> (Tone, String) {
+    let ready = ready_nodes(status);
+    let silent = status.members.iter().filter(|m| !m.reachable).count();
+    let not_ready = status.members.len() - ready;
+    let (tone, conditions) = of_conditions(&status.conditions);
+    let servers = |count: usize, state: &str| {
+        format!("{} {state}", counted(count as u64, "server", "servers"))
+    };
+    if !has_quorum(status) {
+        (Tone::Bad, "Quorum lost".to_owned())
+    } else if ready == 0 {
+        (Tone::Bad, "Not issuing".to_owned())
+    } else if silent > 0 {
+        (tone.max(Tone::Warning), servers(silent, "unreachable"))
+    } else if not_ready > 0 {
+        (tone.max(Tone::Warning), servers(not_ready, "not ready"))
+    } else if status.leader.is_none() {
+        (tone.max(Tone::Warning), "No leader".to_owned())
+    } else {
+        (tone, conditions)
+    }
+}
+
+/// The same by conditions alone.
+pub(super) fn of_conditions(conditions: &[Condition]) -> (Tone, String) {
+    let critical = conditions.iter().filter(|c| c.severity == "critical");
+    match (critical.count() as u64, conditions.len() as u64) {
+        (_, 0) => (Tone::Good, "Healthy".to_owned()),
+        (0, all) => (Tone::Warning, counted(all, "warning", "warnings")),
+        (critical, _) => (
+            Tone::Bad,
+            counted(critical, "critical condition", "critical conditions"),
+        ),
+    }
+}
+
+/// The ID of the leader. A server can still name one that it has lost, or that has lost its quorum.
+pub(super) fn leader(status: &StatusResponse) -> Option<&str> {
+    let leader = status.leader.as_deref().filter(|_| has_quorum(status))?;
+    let answers = |member: &Member| member.id == leader && member.reachable;
+    status.members.iter().any(answers).then_some(leader)
+}
+
+fn has_quorum(status: &StatusResponse) -> bool {
+    let voters = status.members.iter().filter(|m| m.role != "learner");
+    let (answering, silent): (Vec<_>, Vec<_>) = voters.partition(|member| member.reachable);
+    answering.len() > silent.len()
 }
 
 pub(super) fn ready_nodes(status: &StatusResponse) -> usize {
@@ -81,7 +117,7 @@ pub(super) fn next_expiry(status: &StatusResponse) -> i64 {
         .unwrap_or(0)
 }
 
-/// Each kind once, the critical ones first. The name of the cluster is empty on its own page.
+/// Each kind once for each of its remedies, the critical ones first. The name of the cluster is empty on its own page.
 pub(super) fn conditions<'a>(
     all: impl IntoIterator<Item = (&'a str, &'a Condition)>,
     now: i64,
@@ -89,7 +125,7 @@ pub(super) fn conditions<'a>(
     let mut kinds = BTreeMap::<_, (&Condition, Causes<'_>)>::new();
     for (cluster, found) in all {
         let (_, causes) = kinds
-            .entry((found.severity != "critical", &found.name))
+            .entry((found.severity != "critical", &found.name, advice(found)))
             .or_insert((found, Causes::new()));
         causes.entry(&found.cause).or_default().insert(cluster);
     }
@@ -99,18 +135,21 @@ pub(super) fn conditions<'a>(
     }
 }
 
-fn condition(condition: &Condition, causes: &Causes<'_>, now: i64) -> Html {
-    // Reports of downstream clusters leave out the remedy.
-    let kind = catalogue::of_server().find(|kind| kind.name == condition.name);
-    let (remedy, runbook) = match kind {
+/// The remedy and the runbook. Reports of downstream clusters leave them out.
+fn advice(condition: &Condition) -> (&str, &str) {
+    match catalogue::of_server().find(|kind| kind.name == condition.name) {
         Some(kind) if condition.remedy.is_empty() => (kind.remedy, kind.runbook),
         _ => (condition.remedy.as_str(), condition.runbook.as_str()),
-    };
+    }
+}
+
+fn condition(condition: &Condition, causes: &Causes<'_>, now: i64) -> Html {
+    let (remedy, runbook) = advice(condition);
     html! {
         li.condition {
             p {
                 (badge(Tone::of(&condition.severity), &condition.severity)) " "
-                                code { (condition.name) }
+                code { (condition.name) }
                 @if condition.since != 0 { span.muted { " began " (moment(condition.since.min(now - 1), now)) } }
             }
             @for (cause, clusters) in causes.iter().take(CAUSES_MAX) {
@@ -128,19 +167,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_members_that_do_not_answer_is_worse_before_any_condition_is_raised() {
+    fn verdict_names_lost_servers_and_a_lost_quorum_before_any_condition_is_raised() {
         let with = |answering: usize| {
-            let member = |at| Member {
+            let member = |at: usize| Member {
+                id: at.to_string(),
                 role: "voter".into(),
                 reachable: at < answering,
                 ..Member::default()
             };
-            of(&StatusResponse {
+            StatusResponse {
                 members: (0..3).map(member).collect(),
-                leader: Some("1".into()),
+                leader: Some("0".into()),
                 ..StatusResponse::default()
-            })
+            }
         };
-        assert_eq!([3, 2, 1].map(with), ["healthy", "warning", "critical"]);
+        let states = [3, 2, 1].map(with);
+        let states = states.each_ref();
+        assert_eq!(states.map(of), ["healthy", "warning", "critical"]);
+        assert_eq!(
+            states.map(|status| verdict(status).1),
+            ["Healthy", "1 server unreachable", "Quorum lost"]
+        );
+        assert_eq!(states.map(leader), [Some("0"), Some("0"), None]);
     }
 }

@@ -3,56 +3,40 @@
 use chancery_admin_client::text;
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use chancery_api::chancery::inspect::v1::{
-    EntryDetails, Filter, GetIdentityRequest, ListEntriesResponse, SearchRequest,
+    Count, EntryDetails, Filter, GetIdentityRequest, ListEntriesResponse, SearchRequest,
 };
 use chancery_api::spire::api::types::Entry;
 use maud::{Html, html};
 
-use super::{Content, Page, agents, audit};
+use super::{Content, Page, agents, audit, locks};
 use crate::context::{Caller, Context, Problem};
 use crate::html::{self, Tone, badge, chips, counted, moment, or_dash, plain};
-
-/// Servers cannot filter for workloads, so the console reads up to this many of their pages for one of its own.
-const CALLS_MAX: usize = 40;
-/// With this many rows, it reads no further page.
-const ROWS_MIN: usize = 25;
 
 pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
     let wanted = context.query.get("q");
     let hides_hosts = wanted.is_empty() && context.query.get("only").is_empty();
-    let (mut next, mut entries) = (search_request(context), Vec::new());
-    let (mut found, mut read) = (ListEntriesResponse::default(), 0);
-    for _ in 0..CALLS_MAX {
-        let call = async |channel| InspectClient::new(channel).list_entries(next.clone()).await;
-        found = context.call(call).await?;
-        read += found.entries.len();
-        entries.append(&mut found.entries);
-        entries.retain(|details| !(hides_hosts && names_host(details)));
-        next.page_token.clone_from(&found.next_page_token);
-        if next.page_token.is_empty() || entries.len() >= ROWS_MIN {
-            break;
-        }
-    }
-    entries.sort_by_key(names_host);
-    let hidden = (read - entries.len()) as u64;
-    let [department, page] = ["department", "page"].map(|name| (name, context.query.get(name)));
+    let mut request = search_request(context);
+    request.filter.get_or_insert_default().workloads = hides_hosts;
+    let found = find(context, request).await?;
     let if_empty = match found.total {
         0 => {
             "There are no entries yet. Create one with `chancery entry create`, or many with `chancery apply`."
         }
-        _ if hidden > 0 => "This page has no entry for a workload.",
         _ if filter(context).is_some() => "No entry matches the text and the filters.",
+        _ if hides_hosts => "There is no entry for a workload.",
         _ => {
             "No entry contains this text in its ID, SPIFFE ID, parent, selectors, DNS names or hint."
         }
     };
+    let may_hide = |count: Count| hides_hosts && count.counted < found.total;
+    let department = ("department", context.query.get("department"));
     let body = html! {
         (html::search(context, Page::Identities, "SPIFFE ID, parent, selector, DNS name or hint", &[("all", "All entries"), ("admin", "Administrators"), ("downstream", "Downstream servers")]))
         section {
-            (table(context, &entries, if_empty))
-            @if hidden > 0 { p.empty {
-                "Hidden: " (counted(hidden, "entry that only names", "entries that only name")) " a host or a downstream server. "
-                a.inline href=(context.link(Page::Identities, &[("only", "all"), department, page])) { "Show all entries" }
+            (table(context, &found.entries, if_empty))
+            @if found.matching.is_some_and(may_hide) { p.empty {
+                "Entries that only name a host or a downstream server are hidden. "
+                a.inline href=(context.link(Page::Identities, &[("only", "all"), department])) { "Show all entries" }
             } }
         }
         (html::pager(context, Page::Identities, &found.next_page_token))
@@ -64,9 +48,14 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
     };
     Ok(Content {
         heading: None,
-        summary: counted(found.total, "registration entry", "registration entries"),
+        summary: html::found(
+            found.matching,
+            found.total,
+            "registration entry",
+            "registration entries",
+        ),
         body,
-        commands: vec![context.command("entry show", &[("spiffeIDPrefix", prefix)])],
+        commands: vec![context.command("entry list", &[("spiffeIDPrefix", prefix)])],
     })
 }
 
@@ -78,11 +67,14 @@ pub(super) async fn one(context: &Context<'_>, caller: &Caller) -> Result<Conten
     let found = context
         .call(async |channel| InspectClient::new(channel).get_identity(request).await)
         .await?;
+    let locks = locks::of(context, id).await?;
+    let is_stopped = |why| found.entries.iter().any(|details| details.stopped == why);
     let flags = [("spiffeID", id), ("log", "admin")];
     let history = match caller.audits_some {
         true => {
             audit::events(
                 context,
+                Page::Identity,
                 &flags,
                 "The audit logs have no change of this identity.",
             )
@@ -91,8 +83,13 @@ pub(super) async fn one(context: &Context<'_>, caller: &Caller) -> Result<Conten
         false => html::empty("The history needs the role auditor or a higher one."),
     };
     let body = html! {
+        (locks::notices(&locks, is_stopped("locked"), context.now))
+        div { @if is_stopped("suspended") { (html::notice(Tone::Bad, "Its department is suspended, so no server issues this identity.")) } }
         (html::section("Entries", html! {
-            @if found.entries.is_empty() { (html::empty("No entry that you may see has this SPIFFE ID.")) }
+            @if found.entries.is_empty() { p.empty {
+                "No entry that you may see has exactly this SPIFFE ID. "
+                a.inline href=(context.link(Page::Identities, &[("q", id)])) { "Search for similar ones" }
+            } }
             @for details in &found.entries { @if let Some(entry) = &details.entry { (facts(context, details, entry)) } }
             (left_out(found.entries.len(), found.entry_count))
         }))
@@ -101,7 +98,7 @@ pub(super) async fn one(context: &Context<'_>, caller: &Caller) -> Result<Conten
             (left_out(found.agents.len(), found.agent_count))
         }))
         (html::section("History", history))
-        @if caller.audits_some { p.pager { a href=(context.link(Page::Audit, &[("spiffeID", id), ("log", "issuance"), ("since", "1h")])) { "SVIDs issued in the last hour" } } }
+        @if caller.audits_some { p.pager { a href=(context.link(Page::Audit, &[("name", id), ("log", "issuance"), ("since", "1h")])) { "SVIDs issued in the last hour" } } }
     };
     Ok(Content {
         heading: Some(id.to_owned()),
@@ -116,6 +113,38 @@ pub(super) async fn one(context: &Context<'_>, caller: &Caller) -> Result<Conten
             context.command("audit search", &flags),
         ],
     })
+}
+
+/// The first page of a department's entries for workloads.
+pub(super) async fn of_department(context: &Context<'_>, name: &str) -> Result<Html, Problem> {
+    let filter = Filter {
+        department: name.to_owned(),
+        workloads: true,
+        ..Filter::default()
+    };
+    let request = SearchRequest {
+        filter: Some(filter),
+        ..SearchRequest::default()
+    };
+    let found = find(context, request).await?;
+    let if_empty = "It has no entry for a workload in this cluster.";
+    Ok(html! {
+        (table(context, &found.entries, if_empty))
+        p.pager {
+            a href=(context.link(Page::Agents, &[("department", name)])) { "Its hosts" }
+            @if !found.next_page_token.is_empty() {
+                a rel="next" href=(context.link(Page::Identities, &[("department", name), ("page", &found.next_page_token)])) { "Next page" }
+            }
+        }
+    })
+}
+
+async fn find(
+    context: &Context<'_>,
+    request: SearchRequest,
+) -> Result<ListEntriesResponse, Problem> {
+    let call = async |channel| InspectClient::new(channel).list_entries(request).await;
+    context.call(call).await
 }
 
 pub(super) fn search_request(context: &Context<'_>) -> SearchRequest {
@@ -133,13 +162,15 @@ pub(super) fn filter(context: &Context<'_>) -> Option<Filter> {
 
 pub(super) fn filter_of(only: &str, department: &str) -> Option<Filter> {
     let filter = Filter {
-        department: department.to_owned(),
+        // Names of departments have no capitals.
+        department: department.to_lowercase(),
         offline: only == "offline",
         outdated: only == "outdated",
         locked_out_within: (only == "expiring").then_some(24 * 3_600),
         banned: only == "banned",
         admin: only == "admin",
         downstream: only == "downstream",
+        ..Filter::default()
     };
     (filter != Filter::default()).then_some(filter)
 }
@@ -148,8 +179,8 @@ pub(super) fn table(context: &Context<'_>, entries: &[EntryDetails], if_empty: &
     let row = |details: &EntryDetails| {
         let entry = details.entry.as_ref()?;
         Some([
-            html! { (link(context, &text::id(entry.spiffe_id.as_ref()))) " " (marks(entry, context.now)) (html::remark(&entry.hint)) },
-            parent(context, entry),
+            html! { (link(context, &text::id(entry.spiffe_id.as_ref()))) " " (marks(details, entry, context.now)) (html::remark(&entry.hint)) },
+            parent(context, details, entry),
             chips(entry.selectors.iter().map(text::selector)),
             or_dash(&details.department),
             or_dash(&details.set),
@@ -171,33 +202,26 @@ pub(super) fn left_out(shown: usize, all: u64) -> Html {
     html! { @if all > shown as u64 { (html::empty(&format!("These are the first {shown} of {}.", html::number(all)))) } }
 }
 
-/// Whether it is a node alias, or what an invitation creates for a host or for a department's server.
-fn names_host(details: &EntryDetails) -> bool {
-    details.entry.as_ref().is_some_and(|entry| {
-        let [path, parent] =
-            [&entry.spiffe_id, &entry.parent_id].map(|id| id.as_ref().map_or("", |id| &id.path));
-        // With any other selectors, a process could receive the identity.
-        let has_only = |selector: &str| entry.selectors.iter().map(text::selector).eq([selector]);
-        let of_parent = format!("spiffe_id:{}", text::id(entry.parent_id.as_ref()));
-        let is_alias = !entry.downstream && (parent == "/spire/server" || has_only(&of_parent));
-        let is_server = path.starts_with("/chancery/departments/")
-            && parent.starts_with("/spire/agent/join_token/")
-            && has_only("chancery:node");
-        !entry.admin && (is_alias || is_server)
-    })
-}
-
-fn parent(context: &Context<'_>, entry: &Entry) -> Html {
+/// An agent that has not attested, or was evicted, has no page.
+fn parent(context: &Context<'_>, details: &EntryDetails, entry: &Entry) -> Html {
     let id = text::id(entry.parent_id.as_ref());
     match entry.parent_id.as_ref().map_or("", |id| &id.path) {
         "/spire/server" => html::muted("server (node alias)"),
-        path if path.starts_with("/spire/agent/") => agents::link(context, &id, &id),
+        _ if !details.parent_host_name.is_empty() => {
+            agents::link(context, &id, &details.parent_host_name)
+        }
+        path if path.starts_with("/spire/agent/") => html::spiffe_id(&id),
         _ => link(context, &id),
     }
 }
 
-fn marks(entry: &Entry, now: i64) -> Html {
+fn marks(details: &EntryDetails, entry: &Entry, now: i64) -> Html {
     let marks = [
+        (
+            !details.stopped.is_empty(),
+            Tone::Bad,
+            details.stopped.as_str(),
+        ),
         (entry.admin, Tone::Warning, "admin"),
         (entry.downstream, Tone::Plain, "downstream"),
         (entry.store_svid, Tone::Plain, "stored"),
@@ -221,9 +245,9 @@ fn facts(context: &Context<'_>, details: &EntryDetails, entry: &Entry) -> Html {
     html::facts([
         (
             "Entry ID",
-            html! { code { (entry.id) } " " (marks(entry, context.now)) },
+            html! { code { (entry.id) } " " (marks(details, entry, context.now)) },
         ),
-        ("Parent", parent(context, entry)),
+        ("Parent", parent(context, details, entry)),
         (
             "Selectors",
             chips(entry.selectors.iter().map(text::selector)),
@@ -237,6 +261,18 @@ fn facts(context: &Context<'_>, details: &EntryDetails, entry: &Entry) -> Html {
             )),
         ),
         ("DNS names", chips(&entry.dns_names)),
+        (
+            "IP addresses",
+            chips(entry.svid_values.iter().flat_map(|v| &v.ip_addresses)),
+        ),
+        (
+            "Subject fields",
+            chips(entry.svid_values.iter().flat_map(|v| &v.subject)),
+        ),
+        (
+            "Claims",
+            chips(entry.svid_values.iter().flat_map(|v| &v.claims)),
+        ),
         ("Federates with", chips(&entry.federates_with)),
         ("Hint", plain(&entry.hint)),
         ("Department", plain(&details.department)),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use chancery_api::chancery::inspect::v1::Count;
 use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
 use chancery_api::chancery::swarm::v1::{
     GetSwarmRequest, ListIdentitiesRequest, ListSwarmsRequest, LiveIdentity, Revocation, Swarm,
@@ -13,7 +14,7 @@ use maud::{Html, html};
 
 use super::{Content, Page, identities};
 use crate::context::{Context, Problem};
-use crate::html::{self, Tone, badge, chips, counted, meter, moment, number, plain};
+use crate::html::{self, Tone, badge, chips, meter, moment, number, plain};
 
 /// Each needs a call of its own.
 const SWARMS_MAX: usize = 25;
@@ -31,9 +32,13 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
     let names = all
         .iter()
         .filter_map(|swarm| Some(swarm.template.as_ref()?.name.as_str()));
-    let names: Vec<_> = names
-        .filter(|name| name.contains(context.query.get("q")) && *name > context.query.get("page"))
-        .collect();
+    let wanted = context.query.get("q").to_lowercase();
+    let mut names = Vec::from_iter(names.filter(|name| name.to_lowercase().contains(&wanted)));
+    let matching = Count {
+        counted: names.len() as u64,
+        has_more: false,
+    };
+    names.retain(|name| *name > context.query.get("page"));
     let next = if names.len() > SWARMS_MAX {
         names[SWARMS_MAX - 1]
     } else {
@@ -66,7 +71,7 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
         section { (html::table(["Swarm", "State", "Live or reserved", "#Lifetime", "#Revocations"], swarms.iter().map(row), if_empty)) }
         (html::pager(context, Page::Swarms, next))
     };
-    let summary = counted(all.len() as u64, "swarm", "swarms");
+    let summary = html::found(Some(matching), all.len() as u64, "swarm", "swarms");
     Ok(Content {
         heading: None,
         summary,

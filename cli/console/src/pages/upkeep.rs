@@ -54,7 +54,10 @@ async fn hosts(context: &Context<'_>, only: &str) -> Figure {
     let found = context.call(call).await?;
     let hosts = found.agents.iter().flat_map(|details| &details.host);
     let names = hosts.map(|host| host.host_name.clone());
-    let (count, mut names) = summary(names.collect(), &found.next_page_token);
+    let (on_page, mut names) = summary(names.collect(), &found.next_page_token);
+    let count = found.matching.map_or(on_page, |count| {
+        html! { @if count.has_more { "more than " } (html::number(count.counted)) }
+    });
     if only == "offline" && !names.is_empty() && context.caller().await?.views_all {
         let status = health::status(context).await;
         if status.is_ok_and(|status| status.members.iter().any(|member| !member.reachable)) {

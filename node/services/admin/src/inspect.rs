@@ -19,15 +19,17 @@ use chancery_inspect::Reports;
 use chancery_inspect::explain::{PlatformRules, Process, explain};
 use chancery_inspect::host_names;
 use chancery_inspect::hosts::{HOSTS_MAX, Hosts};
-use chancery_inspect::search::{self, PAGE_SIZE, Query};
+use chancery_inspect::search::{self, COUNT_MAX, PAGE_SIZE, Query};
 use chancery_issuance::authority::plan;
 use chancery_issuance::signing::Job;
 use chancery_platform::Platforms;
 use chancery_raft_store::Directory;
+use chancery_raft_store::command::Rule;
 use chancery_raft_store::directory::EntryOwners;
 use chancery_raft_store::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Entry, Selector,
 };
+use chancery_raft_store::standing;
 use chancery_raft_store::view::Table;
 use chancery_spire_services::{agent, entry};
 use tonic::{Request, Response, Status};
@@ -76,10 +78,10 @@ impl InspectService {
             self.path(text)?;
         }
         let why = match sight.is_whole() {
-            true => "it has not attested, or was evicted; `chancery agent list` shows the agents",
+            true => "it has not attested, or was evicted; `chancery host list` shows the agents",
             false => {
                 "this covers only the hosts that your departments own or may use; \
-                 `chancery agent list` shows them"
+                 `chancery host list` shows them"
             }
         };
         path.and_then(|path| directory.agent(&path).cloned())
@@ -118,7 +120,14 @@ impl InspectService {
         let mut budget = ResponseBudget::default();
         let details = |found: &Arc<Entry>| {
             let department = directory.departments().of_path(&found.spiffe_path);
+            let parent = directory
+                .agent(&found.parent_path)
+                .filter(|agent| sight.has_agent(&directory, agent));
             budget.take(api::EntryDetails {
+                stopped: stopped(&directory, found).to_owned(),
+                parent_host_name: parent
+                    .map(|agent| host_names::host_name(&directory, sight, &agent.path))
+                    .unwrap_or_default(),
                 entry: Some(entry::convert::message(
                     own,
                     &sight.entry_in(&directory, found),
@@ -172,6 +181,46 @@ impl InspectService {
             agent_count: agents.len() as u64,
         }
     }
+}
+
+/// As `EntryDetails.stopped`.
+fn stopped(directory: &Directory, entry: &Entry) -> &'static str {
+    if standing::check_id(directory, &entry.spiffe_path).is_err() {
+        return "locked";
+    }
+    match standing::may_issue_entry(directory, entry) {
+        // Nothing is issued for these.
+        _ if entry.names_hosts() => "",
+        Ok(_) => "",
+        Err(breach) if breach.rule() == Rule::Suspended => "suspended",
+        Err(_) => "refused",
+    }
+}
+
+/// Whether a search has found all its results on its first page.
+fn is_only_page<T>(after: u64, found: &[T]) -> bool {
+    after == 0 && found.len() <= PAGE_SIZE
+}
+
+/// The count of a search that has looked for more than [`COUNT_MAX`] results.
+fn count<T>(found: &[T]) -> api::Count {
+    api::Count {
+        counted: found.len().min(COUNT_MAX) as u64,
+        has_more: found.len() > COUNT_MAX,
+    }
+}
+
+/// The count of a search without conditions.
+fn whole(total: u64) -> api::Count {
+    api::Count {
+        counted: total,
+        has_more: false,
+    }
+}
+
+fn finds_everything(request: &api::SearchRequest) -> bool {
+    let has_no_filter = |filter: &api::Filter| *filter == api::Filter::default();
+    request.text.trim().is_empty() && request.filter.as_ref().is_none_or(has_no_filter)
 }
 
 /// The sequence number after which a search begins.
@@ -241,10 +290,19 @@ impl Inspect for InspectService {
         let freshness = state.linearizable().await;
         let query = Query::new(&request.get_ref().text, &self.root());
         let filter = request.get_ref().filter.clone().unwrap_or_default();
-        let found = search::entries(state, &sight, &query, &filter, after).await;
+        let find = |after, limit| search::entries(state, &sight, &query, &filter, after, limit);
+        let found = find(after, PAGE_SIZE + 1).await;
         let entries = self.entries(&sight, &found[..found.len().min(PAGE_SIZE)]);
         let total = sight.count(&state.local(), Table::Entries) as u64;
+        let matching = if finds_everything(request.get_ref()) {
+            whole(total)
+        } else if is_only_page(after, &found) {
+            count(&found)
+        } else {
+            count(&find(0, COUNT_MAX + 1).await)
+        };
         let response = api::ListEntriesResponse {
+            matching: Some(matching),
             next_page_token: next_page(&sight, &found, entries.len(), |entry| entry.sequence),
             entries,
             total,
@@ -262,14 +320,20 @@ impl Inspect for InspectService {
         let freshness = state.linearizable().await;
         let query = Query::new(&request.get_ref().text, &self.root());
         let filter = request.get_ref().filter.clone().unwrap_or_default();
-        let found = self
-            .hosts(&sight)
-            .find(&query, &filter, after, PAGE_SIZE + 1)
-            .await
-            .hosts;
+        let hosts = self.hosts(&sight);
+        let find = |after, limit| hosts.find(&query, &filter, after, limit);
+        let found = find(after, PAGE_SIZE + 1).await.hosts;
         let agents = self.agents(&found);
         let total = sight.count(&state.local(), Table::Agents) as u64;
+        let matching = if finds_everything(request.get_ref()) {
+            whole(total)
+        } else if is_only_page(after, &found) {
+            count(&found)
+        } else {
+            count(&find(0, COUNT_MAX + 1).await.hosts)
+        };
         let response = api::ListAgentsResponse {
+            matching: Some(matching),
             next_page_token: next_page(&sight, &found, agents.len(), |(agent, _)| agent.sequence),
             agents,
             total,

@@ -243,7 +243,11 @@ impl Locks for LocksService {
             .map_err(|_| Status::invalid_argument("page_token is not that of an earlier page"))?;
         let freshness = self.state.linearizable().await;
         let directory = self.state.local();
-        let all = directory.locks().after(&after);
+        let wanted = &request.get_ref().target_name;
+        let all = directory
+            .locks()
+            .after(&after)
+            .filter(|lock| wanted.is_empty() || lock.target == *wanted);
         let seen = all.filter(|lock| sight.has_department(&lock.department));
         let page: Vec<_> = seen.take(PAGE_SIZE).collect();
         let response = api::ListLocksResponse {

@@ -1,13 +1,15 @@
 //! `chancery console` in Chromium.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, ensure};
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Options, root, text};
-use serde_json::Value;
+use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually, root, text};
+use regex::Regex;
+use serde_json::{Value, json};
 
 use super::Terminal;
 use super::issuer::Issuer;
@@ -53,6 +55,26 @@ impl Console {
             .output()?;
         ensure!(output.status.success(), "{}", text(&output));
         Ok(String::from_utf8(output.stdout)?)
+    }
+
+    /// A page of the first cluster, without the markup that only lets long words break.
+    fn get(&self, page: &str) -> anyhow::Result<String> {
+        let response = self.request(&format!("GET /TOKEN/1/{page}"), "localhost")?;
+        let breaks = Regex::new(r"</?span[^>]*>|<wbr>")?;
+        Ok(breaks.replace_all(&response, "").into_owned())
+    }
+
+    /// The first groups that `pattern` matches on a page and on all that follow it.
+    fn on_all_pages(&self, first: &str, pattern: &str) -> anyhow::Result<Vec<String>> {
+        let pattern = Regex::new(pattern)?;
+        let next = Regex::new(r#"rel="next" href="/\w+/1/([^"]+)""#)?;
+        let (mut link, mut found) = (Some(first.to_owned()), Vec::new());
+        while let Some(address) = link {
+            let page = self.get(&format!("{address}&full=1"))?;
+            found.extend(pattern.captures_iter(&page).map(|one| one[1].to_owned()));
+            link = next.captures(&page).map(|to| to[1].replace("&amp;", "&"));
+        }
+        Ok(found)
     }
 
     /// The whole response. `TOKEN` in the request line stands for the token.
@@ -131,8 +153,134 @@ async fn browser_every_page_is_accessible_and_shows_markup_as_text() -> anyhow::
         pages.contains(&format!("unix:user:{MARKUP}")) && pages.contains("/secret/web"),
         "{pages}"
     );
-    ensure!(trace.contains("/traced"), "{trace}");
+    ensure!(trace.matches("/traced").count() >= 3, "{trace}");
     Ok(())
+}
+
+#[test]
+fn browser_open_event_stays_the_same_when_others_arrive() -> anyhow::Result<()> {
+    let cluster = one_node()?;
+    cluster.register("-parentID @/host -spiffeID @/opened -selector unix:uid:1")?;
+    let console = Console::start(cluster.command()?)?;
+    let command = format!(
+        "'{}' entry create -socketPath '{}' -data '{}'",
+        chancery_tests::cluster::bin_dir()?
+            .join("chancery")
+            .display(),
+        cluster.nodes()[0].admin_socket.display(),
+        many_entries(&cluster)?
+    );
+
+    let row = console.browse("open", &command)?;
+
+    ensure!(!row.is_empty() && !row.contains("/Many"), "{row}");
+    Ok(())
+}
+
+fn one_node() -> anyhow::Result<Cluster> {
+    Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        ..Options::default()
+    })
+}
+
+/// Writes a file with 120 entries for the SPIFFE ID `/Many`, and returns its path.
+fn many_entries(cluster: &Cluster) -> anyhow::Result<String> {
+    let entry = |number| {
+        json!({
+            "entry_id": format!("many-{number}"),
+            "spiffe_id": "spiffe://example.org/Many",
+            "parent_id": "spiffe://example.org/host",
+            "selectors": [{"type": "unix", "value": format!("uid:{number}")}],
+        })
+    };
+    let file = cluster.dir().join("many.json");
+    let entries = Vec::from_iter((0..120).map(entry));
+    std::fs::write(&file, json!({ "entries": entries }).to_string())?;
+    Ok(file.display().to_string())
+}
+
+#[tokio::test]
+async fn console_searches_have_all_pages_count_their_results_and_take_the_words_shown()
+-> anyhow::Result<()> {
+    let cluster = one_node()?;
+    cluster.ok(&format!("entry create -data {}", many_entries(&cluster)?))?;
+    cluster.ok("entry delete -entryID many-7")?;
+    cluster.ok("department create shop")?;
+    cluster.register("-parentID @/shop/host -spiffeID @/shop/web -selector unix:uid:1")?;
+    let console = Console::start(cluster.command()?)?;
+    let entry = r"<dt>entry</dt><dd>(many-\d+)<";
+    eventually("the last change in the audit log", LIMIT, async || {
+        let page = console.get("audit?full=1")?;
+        Ok(page.contains("/shop/web").then_some(()))
+    })
+    .await?;
+
+    for (first, events) in [
+        ("audit?log=admin", 121),
+        ("audit?event=created+entry", 120),
+        ("audit?name=/Many", 121),
+        ("identity?id=spiffe://example.org/Many", 121),
+    ] {
+        let found = console.on_all_pages(first, entry)?;
+        let distinct = BTreeSet::from_iter(&found).len();
+        ensure!(
+            (found.len(), distinct) == (events, 120),
+            "{first}: {found:?}"
+        );
+    }
+    let deleted = console.on_all_pages("audit?event=Deleted+entry", entry)?;
+    ensure!(deleted == ["many-7"], "{deleted:?}");
+    for (page, text) in [
+        ("audit?name=shop&full=1", "created department"),
+        ("identities?q=mANY", "119 of 120 registration entries"),
+        (
+            "identities?department=Shop",
+            "1 of 120 registration entries",
+        ),
+        ("department?name=shop", "/shop/web"),
+    ] {
+        let response = console.get(page)?;
+        ensure!(response.contains(text), "{page}: {response}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn console_pages_of_locked_objects_have_the_reason_also_after_an_eviction()
+-> anyhow::Result<()> {
+    let cluster = one_node()?;
+    let token = cluster.join_token("@/stolen")?;
+    Agent::attest(&cluster.nodes()[0].api, &cluster.trust()?, &token, None).await?;
+    cluster.ok("department create shop")?;
+    cluster.register("-parentID @/shop/host -spiffeID @/shop/web -selector unix:uid:1")?;
+    cluster.register("-parentID @/host -spiffeID @/leaked -selector unix:uid:2")?;
+    cluster.ok("lock -spiffeID @/leaked -reason under-review")?;
+    cluster.ok("lock -host stolen -reason left-on-a-train")?;
+    cluster.ok("department suspend shop")?;
+    let console = Console::start(cluster.command()?)?;
+    let has = |page: &str, text: &str| {
+        let response = console.get(page)?;
+        ensure!(
+            response.starts_with("HTTP/1.1 200") && response.contains(text),
+            "{page}: {response}"
+        );
+        Ok(())
+    };
+    let links = console.on_all_pages("locks?", r#"href="/\w+/1/(agent\?[^"]+)""#)?;
+    let host = links.first().context("a link to the host")?;
+
+    has("identities?q=leaked", "</a> locked")?;
+    has("identities?q=shop/web", "</a> suspended")?;
+    has(
+        "identity?id=spiffe://example.org/leaked",
+        "Locked: under-review",
+    )?;
+    has(host, "Locked: left-on-a-train")?;
+    cluster.ok("agent evict -spiffeID stolen")?;
+    has(host, "Locked: left-on-a-train")?;
+    has(host, "was evicted")
 }
 
 #[tokio::test]
@@ -232,11 +380,7 @@ fn console_needs_token_and_host_and_reports_a_missing_server() -> anyhow::Result
 
 #[test]
 fn console_of_administrator_hides_unused_join_tokens() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Options {
-        nodes: 1,
-        keys: "memory",
-        ..Options::default()
-    })?;
+    let cluster = one_node()?;
     let token = cluster.join_token("@/next-host")?;
     let console = Console::start(cluster.command()?)?;
 
@@ -258,11 +402,7 @@ fn console_of_administrator_hides_unused_join_tokens() -> anyhow::Result<()> {
 #[tokio::test]
 async fn console_many_host_names_shows_workloads_locked_hosts_and_invitations() -> anyhow::Result<()>
 {
-    let cluster = Cluster::start(&Options {
-        nodes: 1,
-        keys: "memory",
-        ..Options::default()
-    })?;
+    let cluster = one_node()?;
     let token = cluster.join_token("@/stolen")?;
     Agent::attest(&cluster.nodes()[0].api, &cluster.trust()?, &token, None).await?;
     cluster.ok("lock -host stolen -reason test")?;

@@ -316,7 +316,10 @@ async fn list(session: &mut Session<'_, '_>, view: View<'_>) -> Result<(), CliEr
     let mut client = client(session).await?;
     let (mut all, mut pages) = (api::ListLocksResponse::default(), Pages::default());
     while let Some(page_token) = pages.token() {
-        let call = client.list_locks(request(api::ListLocksRequest { page_token }));
+        let call = client.list_locks(request(api::ListLocksRequest {
+            page_token,
+            target_name: String::new(),
+        }));
         let page = session.call(call).await.map_err(plain)?;
         all.locks.extend(page.locks);
         pages.advance(page.next_page_token)?;
