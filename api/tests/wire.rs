@@ -19,7 +19,23 @@ const WIRE_JSON: &str = include_str!(concat!(
 ));
 
 /// Packages that are not SPIRE's, and so not in its table.
-const OUTSIDE: [&str; 4] = ["chancery.", "envoy.", "google.protobuf", "google.rpc"];
+const OUTSIDE: [&str; 5] = [
+    "chancery.",
+    "envoy.",
+    "google.protobuf",
+    "google.rpc",
+    "istio.",
+];
+
+/// Chancery's additions to SPIRE's messages. SPIRE's clients skip these fields.
+const ADDED: [&str; 6] = [
+    "message spire.api.types.Entry field 100",
+    "message spire.api.types.Entry.SvidValues",
+    "message spire.api.types.Entry.SvidValues field 1",
+    "message spire.api.types.Entry.SvidValues field 2",
+    "message spire.api.types.Entry.SvidValues field 3",
+    "message spire.api.types.EntryMask field 100",
+];
 
 /// Descriptions by subject, such as `message M field 3` -> `name=... type=...`.
 type Facts = BTreeMap<String, String>;
@@ -323,7 +339,11 @@ fn method_line(
 
 #[test]
 fn descriptors_equal_spires_wire_facts() {
-    let differences = differences(&wanted(&wire()), &compiled(&pool()));
+    let mut compiled = compiled(&pool());
+    for subject in ADDED {
+        assert!(compiled.remove(subject).is_some(), "{subject} is missing");
+    }
+    let differences = differences(&wanted(&wire()), &compiled);
     assert!(
         differences.is_empty(),
         "{} differences from SPIRE's wire facts:\n{}",
@@ -356,6 +376,39 @@ fn differences_altered_fact_is_named() {
         let changed = format!("{subject}: is [altered], must be [{what}]");
         assert_eq!(differences(&facts, &altered), [changed]);
     }
+}
+
+/// The facts of `security/v1alpha1/ca.proto` in the module `istio.io/api`.
+#[test]
+fn istio_service_equals_istios_definition() {
+    let service = pool()
+        .get_service_by_name("istio.v1.auth.IstioCertificateService")
+        .expect("the service is in the descriptor set");
+    let mut facts = Vec::new();
+    for method in service.methods() {
+        assert!(!method.is_client_streaming() && !method.is_server_streaming());
+        facts.push(method.name().to_owned());
+        for message in [method.input(), method.output()] {
+            facts.push(message.full_name().to_owned());
+            facts.extend(message.fields().map(|field| {
+                let label = if field.is_list() { "repeated " } else { "" };
+                let (name, number) = (field.name(), field.number());
+                format!("{label}{} {name} = {number}", type_name(&field))
+            }));
+        }
+    }
+    assert_eq!(
+        facts,
+        [
+            "CreateCertificate",
+            "istio.v1.auth.IstioCertificateRequest",
+            "string csr = 1",
+            "int64 validity_duration = 3",
+            "google.protobuf.Struct metadata = 4",
+            "istio.v1.auth.IstioCertificateResponse",
+            "repeated string cert_chain = 1",
+        ]
+    );
 }
 
 #[test]

@@ -51,14 +51,14 @@ pub use self::federation::{
     FederatedBundles, PruneBundle, RelationshipDraft, RelationshipFields, RelationshipResult,
     Relationships, TrustDomains, UpdateFederatedBundles, UpdateRelationships,
 };
-pub use self::host::{PruneFormerEntries, RegisterLastingKey, SetHostGroup};
+pub use self::host::{PruneFormerEntries, RegisterLastingKey, SetHostGroup, SetPresence};
 pub use self::housekeeping::{
     EntryFields, EntryUpdate, PruneAgents, PruneAuthorities, PruneEntries, PruneJoinTokens,
     UpdateEntries,
 };
 pub use self::invitation::{CreateInvitation, RedeemInvitation, Redemption, RevokeInvitation};
 pub use self::issuance::{RetireAuthorities, SetAuthorityScope, SetIssuanceMode};
-pub use self::keys::AdoptKeys;
+pub use self::keys::{AdoptKeys, ConfirmHsmBackup};
 pub use self::ledger::{HolderNote, NoteHolders, PruneHolders, ReportRenewals};
 pub use self::lock::{ChangeLocks, LiftLocks, LockChange, SetLocks};
 pub use self::login::{ClaimLogin, LoginEnd, SettleLogin};
@@ -127,7 +127,7 @@ pub struct Proposal {
                 90, 91, 92, 93, 94, 95, 100, 101, 102, 103, 104, 105, 106, 110, \
                 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, \
                 140, 141, 142, 143, 150, 151, 152, 153, 154, 155, 160, 161, 162, 169, 170, 171, \
-                172, 173, 174, 175, 176, 177, 180, 181, 182, 183, 184, 185, 186"
+                172, 173, 174, 175, 176, 177, 180, 181, 182, 183, 184, 185, 186, 190, 191"
     )]
     pub command: Option<Command>,
 }
@@ -461,6 +461,12 @@ pub enum Command {
     /// Has a department remove a server, and records that a rotation must follow.
     #[prost(message, tag = "186")]
     ReportStolenServer(ReportStolenServer),
+    /// Records that the agents of some hosts run, have shut down, or are silent.
+    #[prost(message, tag = "190")]
+    SetPresence(SetPresence),
+    /// Records that an administrator has backed up the HSM.
+    #[prost(message, tag = "191")]
+    ConfirmHsmBackup(ConfirmHsmBackup),
 }
 
 impl Proposal {
@@ -578,6 +584,8 @@ impl Command {
             Self::NoteDownstreamKey(_) => "note_downstream_key",
             Self::ReplaceAuthority(_) => "replace_authority",
             Self::SetHostGroup(_) => "set_host_group",
+            Self::SetPresence(_) => "set_presence",
+            Self::ConfirmHsmBackup(_) => "confirm_hsm_backup",
             Self::PruneFormerEntries(_) => "prune_former_entries",
             Self::RegisterLastingKey(_) => "register_lasting_key",
             Self::SetParentToken(_) => "set_parent_token",
@@ -614,6 +622,8 @@ impl Command {
             | Self::NoteDownstreamKey(_)
             | Self::ReplaceAuthority(_)
             | Self::SetHostGroup(_)
+            | Self::SetPresence(_)
+            | Self::ConfirmHsmBackup(_)
             | Self::PruneFormerEntries(_)
             | Self::RegisterLastingKey(_)
             | Self::SetParentToken(_)
@@ -630,9 +640,23 @@ impl Command {
             Self::UpdateDepartment(command) => {
                 command.limits.policy.iter().any(|p| p.needs_upgrade())
             }
-            Self::ApplySet(command) => command.changes.iter().any(|change| {
-                matches!(&change.object, Some(SetObject::Department(d)) if d.policy().needs_upgrade())
+            Self::ApplySet(command) => command.changes.iter().any(|change| match &change.object {
+                Some(SetObject::Department(department)) => department.policy().needs_upgrade(),
+                Some(SetObject::Entry(entry)) => !entry.svid_values.is_empty(),
+                _ => false,
             }),
+            Self::CreateEntries(command) => {
+                let mut entries = command.entries.iter();
+                entries.any(|entry| !entry.svid_values.is_empty())
+            }
+            Self::UpdateEntries(command) => {
+                let mut entries = command.updates.iter().flat_map(|update| &update.values);
+                entries.any(|entry| !entry.svid_values.is_empty())
+            }
+            Self::SyncEstate(command) => {
+                let mut own = command.department.iter();
+                own.any(|department| department.policy().allowance.is_some())
+            }
             Self::CreateSwarm(command) => command.swarm.iter().any(|s| !s.secret.is_empty()),
             Self::EnrolDepartment(command) => command.replaces,
             Self::EndSignIns(command) => command.may_be_stolen,

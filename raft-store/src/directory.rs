@@ -24,6 +24,7 @@ mod locks;
 mod origins;
 mod owners;
 mod pool;
+pub mod proxies;
 mod rotations;
 mod sets;
 mod sharing;
@@ -111,7 +112,7 @@ pub struct Directory {
 impl Directory {
     /// Tables that are not kept in memory: indexes and remembered requests. In the order of their
     /// rows.
-    pub(crate) const LEFT_OUT: [Table; 7] = [
+    pub(crate) const LEFT_OUT: [Table; 8] = [
         Table::EntrySequence,
         Table::EntrySimilar,
         Table::EntryParent,
@@ -119,6 +120,7 @@ impl Directory {
         Table::Requests,
         Table::RequestOrder,
         Table::EntryFederation,
+        Table::EntryClaims,
     ];
 
     /// Takes over rows that were written to the tables.
@@ -177,6 +179,7 @@ impl Directory {
                 if let Some(old) = old {
                     self.agent_sequence.remove(&old.sequence);
                     self.hosts.servers -= usize::from(old.is_server());
+                    self.hosts.silent.remove(&old.sequence);
                     self.departments.agents.remove(&old.department);
                     self.agent_expiry.remove(old.expires_at, path.clone());
                 }
@@ -186,6 +189,9 @@ impl Directory {
                     self.departments.agents.add(&agent.department);
                     if !agent.is_banned() {
                         self.agent_expiry.add(agent.expires_at, path.clone());
+                        if agent.presence() == crate::model::Presence::Silent {
+                            self.hosts.silent.insert(agent.sequence);
+                        }
                     }
                     self.agent_sequence
                         .insert(agent.sequence, Arc::clone(&agent));
@@ -317,6 +323,7 @@ impl Directory {
             | Table::EntrySequence
             | Table::EntrySimilar
             | Table::EntryParent
+            | Table::EntryClaims
             | Table::AgentSequence
             | Table::Requests
             | Table::RequestOrder
@@ -388,10 +395,16 @@ impl Directory {
             Lookup::Any(Table::Locks) => self.locks.is_empty(),
             Lookup::Any(Table::Departments) => self.departments.all().next().is_none(),
             Lookup::Similar(entry) => !self.entries.may_have_similar(entry),
+            Lookup::Claims(path) => !self.has_claims(path),
             Lookup::EntryWithin(prefix) => self.entry_within(prefix).is_none(),
             Lookup::SwarmCovering(path) => self.swarms.of_path(path).is_none(),
             Lookup::Row(..) | Lookup::Any(_) => false,
         }
+    }
+
+    /// Whether an entry with this SPIFFE path has claims.
+    pub fn has_claims(&self, path: &str) -> bool {
+        self.entries.has_claims(path)
     }
 
     /// See [`crate::view::View::count`].

@@ -357,6 +357,7 @@ impl<'a> Conversion<'a> {
             Table::EntrySequence
             | Table::EntrySimilar
             | Table::EntryParent
+            | Table::EntryClaims
             | Table::EntryFederation
             | Table::AgentSequence
             | Table::DeletedEntries

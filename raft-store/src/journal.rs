@@ -356,6 +356,7 @@ impl Scope {
             Command::RenewAgent(_)
             | Command::ActivateAgents(_)
             | Command::SetAgentVersion(_)
+            | Command::SetPresence(_)
             | Command::ProveAuthority(_)
             | Command::RecordServerSvid(_)
             | Command::NoteHolders(_)
@@ -373,6 +374,7 @@ impl Scope {
             | Command::SetIssuanceMode(_)
             | Command::SetAuthorityScope(_)
             | Command::AllowReturns(_)
+            | Command::ConfirmHsmBackup(_)
             | Command::AdoptKeys(_) => Self::RecordsAndCluster,
             _ => Self::Records,
         }
@@ -411,6 +413,7 @@ impl Scope {
             Table::EntrySequence
             | Table::EntrySimilar
             | Table::EntryParent
+            | Table::EntryClaims
             | Table::AgentSequence
             | Table::Requests
             | Table::RequestOrder

@@ -41,6 +41,8 @@
 //! - A revocation lasts until all shares that it covers have ended, also those that a restore has
 //!   lost. A withdrawn revocation stays in the state until then, so that agents learn of the
 //!   withdrawal.
+//! - An entry's claims, subject fields and IP addresses need an administrator of the whole cluster, or an allowance.
+//!   So does every change to that entry, or to the hosts that receive it. Entries with one SPIFFE ID have the same claims.
 //! - `apply` refuses a swarm's prefix and an entry's SPIFFE ID that overlap.
 //! - `apply` makes every decision that depends on state: it consumes join tokens, finds similar
 //!   entries, checks bans and decides trust on first use.

@@ -25,12 +25,13 @@ mod returns;
 mod rotation;
 mod set;
 mod shared;
+mod svid_values;
 mod swarm;
 mod text;
 mod time;
 
 pub use self::access::{Binding, Right, Rights, Role, SignIn};
-pub use self::agent::{Agent, JoinToken, PendingSvid, TokenUse};
+pub use self::agent::{Agent, JoinToken, PendingSvid, Presence, TokenUse};
 pub use self::audit::AuditCheckpoint;
 pub use self::authority::{
     Authority, AuthorityKind, AuthorityScope, AuthorityStatus, DownstreamCa, Holder, IssuanceMode,
@@ -62,6 +63,7 @@ pub use self::rotation::{
 };
 pub use self::set::Set;
 pub use self::shared::{Shareable, Shared};
+pub use self::svid_values::{Allowance, SvidValues};
 pub use self::swarm::{Revocation, Share, Swarm, SwarmQuota, SwarmUsers};
 pub use self::text::Text;
 pub use self::time::{ClusterTime, Jump, NodeTime, RunningTime, SettledTime, Timeline};

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use prost::Message;
 
 pub(crate) use self::department::ESTATE_KEY;
-pub use self::department::Guarded;
+pub use self::department::{Guard, Guarded};
 pub(crate) use self::ledger::{holder_key, holder_prefix};
 pub(crate) use self::nested::child_key;
 pub(crate) use self::revocation::revocation_key;
@@ -134,6 +134,8 @@ pub enum Table {
     FormerEntries = 50,
     /// [`crate::model::RetiredCluster`] by cluster id.
     RetiredClusters = 51,
+    /// No value; for entries with claims, by SPIFFE path, a zero byte, and entry id.
+    EntryClaims = 52,
 }
 
 /// Names of the single rows of [`Table::Meta`].
@@ -161,7 +163,7 @@ impl Table {
 
     /// Table and record key of a row key; `None` if this version does not know the table.
     pub fn of(row_key: &[u8]) -> Option<(Self, &[u8])> {
-        const ALL: [Table; 45] = [
+        const ALL: [Table; 46] = [
             Table::Meta,
             Table::Entries,
             Table::EntrySequence,
@@ -207,6 +209,7 @@ impl Table {
             Table::HostGroups,
             Table::FormerEntries,
             Table::RetiredClusters,
+            Table::EntryClaims,
         ];
         let (tag, key) = row_key.split_first()?;
         ALL.into_iter().find(|t| *t as u8 == *tag).map(|t| (t, key))
@@ -261,10 +264,17 @@ pub enum Lookup<'a> {
     Any(Table),
     /// The index row of an entry with the same SPIFFE ID, parent and selector set.
     Similar(&'a Entry),
+    /// The index row of an entry with claims and this SPIFFE path.
+    Claims(&'a str),
     /// An entry whose SPIFFE path is this path or below it.
     EntryWithin(&'a str),
     /// A swarm whose prefix is this path or above it.
     SwarmCovering(&'a str),
+}
+
+/// The key of an entry in [`Table::EntryClaims`], if it has claims.
+fn claims_key(entry: &Entry) -> Option<Vec<u8>> {
+    (!entry.svid_values.claims.is_empty()).then(|| parent_key(&entry.spiffe_path, Some(&entry.id)))
 }
 
 /// Written rows; `None` removes a row.
@@ -548,6 +558,9 @@ impl Txn<'_> {
             Vec::new(),
         );
         self.index_federation(entry);
+        if let Some(key) = claims_key(entry) {
+            self.put_bytes(Table::EntryClaims, &key, Vec::new());
+        }
     }
 
     /// Replaces an entry by one with the same id and sequence, and updates its indexes.
@@ -558,6 +571,9 @@ impl Txn<'_> {
             &parent_key(&before.parent_path, Some(&before.id)),
         );
         self.unindex_federation(before);
+        if let Some(key) = claims_key(before) {
+            self.remove(Table::EntryClaims, &key);
+        }
         // Restores index rows that were just removed but are still right.
         self.put_entry(entry, &Similarity::of(entry));
         self.changed(ChangeKind::EntrySet {
@@ -577,6 +593,9 @@ impl Txn<'_> {
             &parent_key(&entry.parent_path, Some(&entry.id)),
         );
         self.unindex_federation(entry);
+        if let Some(key) = claims_key(entry) {
+            self.remove(Table::EntryClaims, &key);
+        }
         self.changed(ChangeKind::EntryRemoved(Arc::new(entry.clone())));
     }
 
@@ -602,6 +621,14 @@ impl Txn<'_> {
         }
     }
 
+    /// Whether an entry with this SPIFFE path has claims. Every new entry needs the answer, so it reads no entry.
+    pub(crate) fn has_claims(&self, path: &str) -> Result<bool, StoreError> {
+        let none_before = self.base.is_absent(Lookup::Claims(path));
+        let prefix = parent_key(path, None);
+        let rows = self.pairs_unless(none_before, Table::EntryClaims, &prefix, 1)?;
+        Ok(!rows.is_empty())
+    }
+
     /// Entries whose parent has this path, at most `limit`.
     pub fn entries_of_parent(
         &self,
@@ -620,6 +647,14 @@ impl Txn<'_> {
     /// Agent by path.
     pub fn agent(&self, path: &str) -> Result<Option<Agent>, StoreError> {
         self.get(Table::Agents, path.as_bytes())
+    }
+
+    /// Agent by insertion sequence.
+    pub fn agent_by_sequence(&self, sequence: u64) -> Result<Option<Agent>, StoreError> {
+        match self.get_bytes(Table::AgentSequence, &sequence.to_be_bytes())? {
+            Some(path) => self.get(Table::Agents, &path),
+            None => Ok(None),
+        }
     }
 
     /// Inserts or replaces an agent.

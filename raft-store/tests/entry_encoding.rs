@@ -1,7 +1,7 @@
 //! The compact entry has the same encoding and values as one with plain strings and vectors.
 
 use chancery_raft_store::directory::Directory;
-use chancery_raft_store::model::{Entry, Selector};
+use chancery_raft_store::model::{Entry, Selector, SvidValues};
 use chancery_raft_store::view::Table;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -49,6 +49,8 @@ struct Plain {
     wit_svid_ttl: i32,
     #[prost(uint64, optional, tag = "20")]
     position: Option<u64>,
+    #[prost(message, optional, tag = "21")]
+    svid_values: Option<SvidValues>,
 }
 
 /// Empty, repeated, and around the length up to which a string is inline.
@@ -81,14 +83,22 @@ fn plain() -> impl Strategy<Value = Plain> {
         wit_svid_ttl: ttls[2],
         // Two bytes at most, so that a damaged byte cannot make it too large.
         position: (sequence % 3 != 0).then_some(sequence % 200),
+        svid_values: (sequence % 5 == 0).then(|| SvidValues {
+            claims: vec!["a=b".into()],
+            subject: vec!["O=c".into()],
+            ip_addresses: vec!["10.0.0.1".into()],
+        }),
     })
 }
 
 /// The names and values of all fields.
 fn fields(record: &impl std::fmt::Debug) -> String {
+    let none = format!("svid_values: {:?}", SvidValues::default());
     format!("{record:?}")
         .trim_start_matches(char::is_alphabetic)
-        .to_owned()
+        .replace("svid_values: None", &none)
+        .replace("svid_values: Some(", "svid_values: ")
+        .replace("] }) }", "] } }")
 }
 
 #[test]
@@ -124,7 +134,10 @@ proptest! {
         for bytes in [&bytes[..], &bytes[..cut.index(bytes.len())]] {
             prop_assert_eq!(
                 Entry::decode(bytes).ok().map(|entry| entry.encode_to_vec()),
-                Plain::decode(bytes).ok().map(|plain| plain.encode_to_vec())
+                Plain::decode(bytes).ok().map(|mut plain| {
+                    plain.svid_values.take_if(|values| values.is_empty());
+                    plain.encode_to_vec()
+                })
             );
         }
     }

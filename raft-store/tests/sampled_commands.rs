@@ -164,7 +164,7 @@ pub(crate) fn keeping_house() -> [Command; 5] {
                     // The sample is older than the field.
                     fields: Some(EntryFields {
                         wit_svid_ttl: false,
-                        ..EntryFields::ALL
+                        ..EntryFields::OF_SPIRE
                     }),
                 },
                 EntryUpdate::default(),

@@ -41,6 +41,7 @@ pub(crate) fn entry() -> Entry {
         jwt_svid_include_jti: true,
         wit_svid_ttl: 0,
         position: None,
+        svid_values: Default::default(),
     }
 }
 
@@ -250,6 +251,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         origin: None,
         downstream_keys: Vec::new(),
         lasting_key: Vec::new(),
+        presence: 0,
         machine: Vec::new(),
     };
     let member = Member {
@@ -289,6 +291,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         timeline: None,
         withdrawals: 0,
         has_safe_defaults: false,
+        hsm_backup_up_to: None,
     };
     let cluster_of_level_1 = Cluster {
         feature_level: 1,

@@ -55,6 +55,11 @@ pub fn policy_fields(limits: &Limits) -> Vec<(&'static str, String)> {
             .then(|| ("Any process", "allowed".to_owned())),
         (!policy.allowed_namespaces.is_empty())
             .then(|| ("Namespaces", policy.allowed_namespaces.join(", "))),
+        (!policy.allowed_claims.is_empty()).then(|| ("Claims", policy.allowed_claims.join(", "))),
+        (!policy.allowed_subject_fields.is_empty())
+            .then(|| ("Subject fields", policy.allowed_subject_fields.join(", "))),
+        (!policy.allowed_ip_ranges.is_empty())
+            .then(|| ("IP addresses", policy.allowed_ip_ranges.join(", "))),
         (!policy.agents.is_empty()).then(|| ("Owns agents", policy.agents.join(", "))),
         (token_ttl > 0).then(|| {
             (

@@ -10,6 +10,7 @@
 //! | module | rules about |
 //! | --- | --- |
 //! | [`id`], [`selector`], [`entry`], [`dns`] | SPIFFE-ID, and the fields of registration entries |
+//! | [`svid_values`] | the claims, subject fields and IP addresses of an entry, and the rules that allow them |
 //! | [`key`], [`csr`] | acceptable public keys, and proof of possession |
 //! | [`x509_svid`] | X509-SVID and RFC 5280: profiles, chains |
 //! | [`jwt_svid`] | JWT-SVID and RFC 7515, 7519 |
@@ -38,6 +39,7 @@ pub mod pem;
 pub mod pki;
 pub mod private_jwk;
 pub mod selector;
+pub mod svid_values;
 pub mod swarm;
 pub mod text;
 pub mod wag;

@@ -32,6 +32,8 @@ pub(crate) struct Field {
 pub(crate) enum Shape {
     Text(Rule),
     List(Rule),
+    /// A mapping of claims. Its value is the list of their canonical forms.
+    Claims,
     Flag,
     /// Seconds, or a duration like `1h`.
     Duration,
@@ -50,7 +52,7 @@ pub(crate) enum Rule {
 }
 
 use Rule::{Any, Check, OneOf};
-use Shape::{Count, Duration, Flag, List, Text, Time};
+use Shape::{Claims, Count, Duration, Flag, List, Text, Time};
 
 const fn required(name: &'static str, shape: Shape, doc: &'static str) -> Field {
     Field {
@@ -87,6 +89,9 @@ const DEPARTMENT: &[Field] = &[
     optional("allows_downstream", Flag, "Its own cluster may add downstream servers."),
     optional("any_process", Flag, "Its entries may match any process below allowed parents that have no required selector, also those of other teams."),
     optional("allowed_namespaces", List(Any), "Kubernetes namespaces that its IDs may name as /ns/NAME/, besides those of its required selectors; * for all."),
+    optional("allowed_claims", List(Any), "Claims that its entries may have, each as NAME=VALUE. A value may end with *."),
+    optional("allowed_subject_fields", List(Any), "Subject fields that its entries may have, each as TYPE=VALUE. A value may end with *."),
+    optional("allowed_ip_ranges", List(Any), "IP addresses that its entries may have, each as a range like 10.1.0.0/16."),
 ];
 
 #[rustfmt::skip]
@@ -134,6 +139,9 @@ const ENTRY: &[Field] = &[
     optional("node", Flag, "It is a node entry: its selectors match agents instead of workloads."),
     required("selectors", List(Check(selector)), "Each as type:value. A workload must have all of them."),
     optional("dns_names", List(Check(dns_name)), "DNS names of its X.509-SVIDs."),
+    optional("ip_addresses", List(Any), "IP addresses of its X.509-SVIDs."),
+    optional("subject", List(Any), "Subject fields of its X.509-SVIDs, each as TYPE=VALUE, like OU=payments."),
+    optional("claims", Claims, "Claims of its JWT-SVIDs, by name. A value is text, a list or a mapping."),
     optional("federates_with", List(Check(trust_domain)), "Trust domains whose bundles its workloads receive; estate.invalid stands for the estate."),
     optional("x509_svid_ttl", Duration, "Lifetime of X.509-SVIDs. Default: the server's."),
     optional("jwt_svid_ttl", Duration, "Lifetime of JWT-SVIDs. Default: the server's."),

@@ -2,6 +2,8 @@
 
 use chancery_api::chancery::set::v1::Kind;
 use chancery_base::duration::parse_duration;
+use chancery_identity::svid_values::{CLAIMS_BYTES_MAX, Claim};
+use serde_json::{Map, Value as Json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -72,6 +74,11 @@ impl Item {
         self.lines.push((field.name, pair.line));
         let nodes = match (field.shape, &*pair.value.content) {
             (_, Content::Null) => return,
+            (Shape::Claims, Content::Map(claims)) => return self.read_claims(field, claims, each),
+            (Shape::Claims, _) => {
+                let message = "it must be a mapping, as in `policy: readonly`";
+                return self.problem(pair.line, field.name, message);
+            }
             (Shape::List(_), Content::List(nodes)) => nodes.as_slice(),
             // One value stands for a list of it.
             _ => std::slice::from_ref(&pair.value),
@@ -113,6 +120,24 @@ impl Item {
         }
     }
 
+    fn read_claims(&mut self, field: &'static Field, pairs: &[Pair], each: Option<&Node>) {
+        let (mut claims, mut bytes) = (Vec::new(), 0);
+        for pair in pairs {
+            let value = json(&pair.value, each, &mut bytes);
+            match value.and_then(|value| Claim::new(&pair.key, value)) {
+                Ok(claim) => claims.push(claim.to_string()),
+                Err(why) => {
+                    self.problem(pair.line, field.name, format!("{}: {why}", pair.key));
+                    break;
+                }
+            }
+            bytes += pair.key.len();
+        }
+        self.bytes += bytes;
+        self.memory += bytes + VALUE_MEMORY * claims.len();
+        self.values.set(field.name, Value::List(claims));
+    }
+
     fn problem(&mut self, line: u32, field: &str, message: impl Into<String>) {
         let message: String = message.into().chars().take(MESSAGE_CHARS_MAX).collect();
         self.memory += VALUE_MEMORY + message.len();
@@ -132,6 +157,32 @@ fn text(node: &Node, each: Option<&Node>, memory: &mut usize) -> Result<String, 
         (Content::Map(_), _) => {
             Err("it must be text; if it has a colon and a space, put it in quotes".to_owned())
         }
+    }
+}
+
+/// The value of a claim. `bytes` counts what was read, because aliases can repeat a value without end.
+fn json(node: &Node, each: Option<&Node>, bytes: &mut usize) -> Result<Json, String> {
+    *bytes += 1;
+    // A text with placeholders counts before and after they are replaced.
+    if *bytes > 2 * CLAIMS_BYTES_MAX {
+        return Err(format!(
+            "the claims of an entry may have at most {CLAIMS_BYTES_MAX} bytes together"
+        ));
+    }
+    match &*node.content {
+        Content::List(items) => items.iter().map(|item| json(item, each, bytes)).collect(),
+        Content::Map(pairs) => {
+            let mut members = Map::new();
+            for pair in pairs {
+                *bytes += pair.key.len();
+                let value = json(&pair.value, each, bytes)?;
+                if members.insert(pair.key.to_string(), value).is_some() {
+                    return Err(format!("{} is there twice", pair.key));
+                }
+            }
+            Ok(members.into())
+        }
+        Content::Null | Content::Text(_) => text(node, each, bytes).map(Json::from),
     }
 }
 
@@ -210,7 +261,7 @@ fn scalar(shape: Shape, text: String) -> Result<Value, String> {
     let word = text.trim();
     let number = word.parse::<i64>().ok();
     let (number, max, expected) = match shape {
-        Shape::Text(_) | Shape::List(_) => return Ok(Value::Text(text)),
+        Shape::Text(_) | Shape::List(_) | Shape::Claims => return Ok(Value::Text(text)),
         Shape::Flag => {
             return match word.to_ascii_lowercase().as_str() {
                 "true" | "yes" => Ok(Value::Flag(true)),

@@ -5,11 +5,12 @@ use chancery_api::chancery::department::v1::{Department, Limits, Policy};
 use chancery_api::chancery::set::v1::object::Object as Message;
 use chancery_api::chancery::set::v1::{Kind, Object};
 use chancery_api::chancery::swarm::v1::{Template, Users};
-use chancery_api::spire::api::types::entry::AdditionalAttributes;
+use chancery_api::spire::api::types::entry::{AdditionalAttributes, SvidValues};
 use chancery_api::spire::api::types::federation_relationship::BundleEndpointProfile;
 use chancery_api::spire::api::types::{
     Entry, FederationRelationship, HttpsWebProfile, HttpsspiffeProfile, Selector, Spiffeid,
 };
+use chancery_identity::svid_values::{parse_addresses, parse_claims, parse_subject};
 
 use crate::fields::CREDENTIALS;
 use crate::read::ReadBundle;
@@ -138,6 +139,9 @@ pub(crate) fn message(
                     allows_downstream: v.flag("allows_downstream"),
                     any_process: v.flag("any_process"),
                     allowed_namespaces: v.list("allowed_namespaces"),
+                    allowed_claims: v.list("allowed_claims"),
+                    allowed_subject_fields: v.list("allowed_subject_fields"),
+                    allowed_ip_ranges: v.list("allowed_ip_ranges"),
                 }),
             }),
             ..Department::default()
@@ -254,8 +258,14 @@ fn entry(v: &mut Values) -> Result<Entry, Invalid> {
         disable_x509_svid_prefetch: v.flag("disable_x509_svid_prefetch"),
         jwt_svid_include_jti: v.flag("jwt_svid_include_jti"),
     };
+    let svid_values = SvidValues {
+        claims: canonical(v, "claims", parse_claims)?,
+        subject: canonical(v, "subject", parse_subject)?,
+        ip_addresses: canonical(v, "ip_addresses", parse_addresses)?,
+    };
     Ok(Entry {
         id: v.text("name"),
+        svid_values: (svid_values != SvidValues::default()).then_some(svid_values),
         spiffe_id: Some(id_message(&v.text("spiffe_id"))),
         parent_id: Some(id_message(&parent)),
         selectors: v.list("selectors").iter().map(selector).collect(),
@@ -273,6 +283,16 @@ fn entry(v: &mut Values) -> Result<Entry, Invalid> {
             .then_some(attributes),
         ..Entry::default()
     })
+}
+
+/// The items of a list as the server stores them.
+fn canonical<T: ToString>(
+    v: &mut Values,
+    field: &'static str,
+    parse: fn(&[String]) -> Result<Vec<T>, String>,
+) -> Result<Vec<String>, Invalid> {
+    let items = parse(&v.list(field)).map_err(|why| (field, why))?;
+    Ok(items.iter().map(ToString::to_string).collect())
 }
 
 /// A valid SPIFFE ID, or a path.
@@ -325,6 +345,12 @@ pub(crate) fn values(object: &Object) -> (Kind, Values) {
                 ("allows_downstream", Value::Flag(policy.allows_downstream)),
                 ("any_process", Value::Flag(policy.any_process)),
                 ("allowed_namespaces", Value::List(policy.allowed_namespaces)),
+                ("allowed_claims", Value::List(policy.allowed_claims)),
+                (
+                    "allowed_subject_fields",
+                    Value::List(policy.allowed_subject_fields),
+                ),
+                ("allowed_ip_ranges", Value::List(policy.allowed_ip_ranges)),
             ];
             (Kind::Department, all)
         }
@@ -402,6 +428,7 @@ fn entry_values(e: &Entry) -> Vec<(&'static str, Value)> {
         .as_ref()
         .is_some_and(|id| id.path == SERVER_PATH);
     let attributes = e.additional_attributes.unwrap_or_default();
+    let svid_values = e.svid_values.clone().unwrap_or_default();
     let selectors = e
         .selectors
         .iter()
@@ -416,6 +443,9 @@ fn entry_values(e: &Entry) -> Vec<(&'static str, Value)> {
         ("node", Value::Flag(is_node)),
         ("selectors", Value::List(selectors.collect())),
         ("dns_names", Value::List(e.dns_names.clone())),
+        ("ip_addresses", Value::List(svid_values.ip_addresses)),
+        ("subject", Value::List(svid_values.subject)),
+        ("claims", Value::List(svid_values.claims)),
         ("federates_with", Value::List(e.federates_with.clone())),
         ("x509_svid_ttl", Value::Number(e.x509_svid_ttl.into())),
         ("jwt_svid_ttl", Value::Number(e.jwt_svid_ttl.into())),

@@ -73,6 +73,9 @@ fn property(field: &Field) -> Value {
     let mut schema = match field.shape {
         Shape::Text(rule) => text(rule),
         Shape::List(rule) => json!({"type": ["array", "string"], "items": text(rule)}),
+        Shape::Claims => {
+            json!({"type": "object", "additionalProperties": {"type": ["string", "array", "object"]}})
+        }
         Shape::Flag => or_placeholder(json!({"type": "boolean"})),
         Shape::Count => or_placeholder(json!({"type": "integer", "minimum": 0})),
         Shape::Duration => json!({"type": ["string", "integer"], "examples": ["1h", "30m"]}),

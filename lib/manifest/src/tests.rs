@@ -32,6 +32,12 @@ departments:
     any_process: true
     allowed_namespaces:
       - pay
+    allowed_claims:
+      - "groups=pay-*"
+    allowed_subject_fields:
+      - "OU=pay"
+    allowed_ip_ranges:
+      - "10.1.0.0/16"
 
 federations:
   - trust_domain: other.org
@@ -83,6 +89,14 @@ entries:
       - unix:uid:1000
     dns_names:
       - web.example.org
+    ip_addresses:
+      - "10.1.0.1"
+    subject:
+      - "OU=pay"
+    claims:
+      groups: ["pay-eu","null"]
+      https://aws.amazon.com/tags: {"principal_tags":{"team":["pay"]}}
+      policy: readonly
     federates_with:
       - other.org
     x509_svid_ttl: 1h
@@ -370,6 +384,46 @@ fn changed_fields_of_two_objects_has_only_the_differences() {
         .map(|f| format!("{} {} {}", f.name, f.before, f.after))
         .collect();
     assert_eq!(changed, ["ttl \"1m\" \"2m\"", "rate 1 null"]);
+}
+
+#[test]
+fn read_claims_expands_placeholders_and_names_the_line_of_a_mistake() {
+    let file = |claims: &str| {
+        format!(
+            "set: s\nentries:\n  - name: a\n    for_each: [eu]\n    spiffe_id: /a\n    parent_id: /p\n    \
+             selectors: a:b\n    claims:\n      {claims}\n"
+        )
+    };
+    let written = rewritten(
+        file("groups:\n        - pay-${each}").as_bytes(),
+        Form::Yaml,
+    );
+    assert!(written.contains("groups: [\"pay-eu\"]"), "{written}");
+    let wide = |name: &str| [name; 40].join(",");
+    let bomb = format!(
+        "a: [&x [{}], &y [{}], &z [{}], [{}]]",
+        wide("v"),
+        wide("*x"),
+        wide("*y"),
+        wide("*z")
+    );
+    for (claims, expected) in [
+        (
+            "sub: other",
+            "a.yaml:9: entry a: claims: sub: the server sets",
+        ),
+        ("- a=b", "a.yaml:8: entry a: claims: it must be a mapping"),
+        (
+            bomb.as_str(),
+            "a.yaml:9: entry a: claims: a: the claims of an entry may have at most",
+        ),
+    ] {
+        let found = problems(&file(claims));
+        assert!(
+            found.len() == 1 && found[0].starts_with(expected),
+            "{found:?}"
+        );
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::set::v1::{Kind, Object};
 use chancery_base::duration::format_duration;
+use chancery_identity::svid_values::Claim;
 use serde_json::Value as Json;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -169,6 +170,13 @@ fn as_json(shape: Shape, value: &Value) -> Json {
             let text = time.and_then(|time| time.format(&Rfc3339).ok());
             text.map_or_else(|| (*seconds).into(), Json::from)
         }
+        (Shape::Claims, Value::List(claims)) => {
+            // A newer server may accept a claim that this version does not. It must not vanish from a plan or an export.
+            let pair = |text: &String| {
+                Claim::parse(text).map_or_else(|_| (text.clone(), Json::Null), Claim::into_pair)
+            };
+            claims.iter().map(pair).collect()
+        }
         (_, Value::Number(number)) => (*number).into(),
         (_, Value::Text(text)) => text.as_str().into(),
         (_, Value::List(items)) => items.as_slice().into(),
@@ -182,6 +190,13 @@ fn yaml(value: &Json) -> String {
             .iter()
             .map(|item| format!("\n      -{}", yaml(item)))
             .collect(),
+        Json::Object(members) => members
+            .iter()
+            .map(|(name, value)| match value {
+                Json::String(text) => format!("\n      {}: {}", scalar(name), scalar(text)),
+                other => format!("\n      {}: {}", scalar(name), json(other)),
+            })
+            .collect(),
         Json::String(text) => format!(" {}", scalar(text)),
         other => format!(" {other}"),
     }
@@ -190,6 +205,14 @@ fn yaml(value: &Json) -> String {
 fn json(value: &Json) -> String {
     match value {
         Json::Array(items) => format!("[{}]", items.iter().map(json).collect::<Vec<_>>().join(",")),
+        Json::Object(members) => {
+            let member =
+                |(name, value): (&String, &Json)| format!("{}:{}", quoted(name), json(value));
+            format!(
+                "{{{}}}",
+                Vec::from_iter(members.iter().map(member)).join(",")
+            )
+        }
         Json::String(text) => quoted(text),
         other => other.to_string(),
     }

@@ -56,6 +56,7 @@ pub fn department_of(directory: &Directory, path: &str) -> Option<Department> {
         .min(above.max_signatures_per_second);
     let policy = limits.policy.get_or_insert_default();
     policy.allows_downstream &= own.may_add_cas();
+    policy.allowance = policy.allowance().within(own.policy().allowance());
     if !own.is_isolated() {
         policy
             .allowed_namespaces
@@ -187,8 +188,15 @@ pub fn next_command(directory: &Directory, wanted: &SyncEstate) -> Option<SyncEs
         });
     let withdrawn = wanted.withdrawn.iter();
     let withdrawn = withdrawn.filter(|name| is_received(name) && stored.bundle(name).is_some());
+    let mut department = wanted.department.clone();
+    if !directory.cluster().is_upgraded()
+        && let Some(policy) = department.as_mut().and_then(|d| d.limits.policy.as_mut())
+    {
+        // Members of the last release would not store it.
+        policy.allowance = None;
+    }
     let command = SyncEstate {
-        department: wanted.department.clone(),
+        department,
         trust_domains: wanted
             .trust_domains
             .iter()

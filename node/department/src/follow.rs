@@ -19,6 +19,7 @@ use chancery_cluster::status::{Members, SelfStatus};
 use chancery_conditions::catalogue::departments::ESTATE_OUTDATED;
 use chancery_identity::bundle::X509Authority;
 use chancery_identity::id::TrustDomain;
+use chancery_issuance::authority::proxies::ProxyRoots;
 use chancery_issuance::upstream::parent::Parent;
 use chancery_issuance::upstream::{KeysInUse, Upstream as _};
 use chancery_raft_store::command::{SetParentServers, SyncEstate};
@@ -70,6 +71,8 @@ pub struct Follower {
     pub this: Arc<dyn SelfStatus>,
     /// Seconds for which the parent's new roots should wait for this cluster's kubelets.
     pub bundle_sync_seconds: u32,
+    /// The roots that this cluster's Istio proxies have.
+    pub proxy_roots: ProxyRoots,
     /// Receives what the parent says of this cluster's servers after a theft.
     pub verdicts: watch::Sender<Vec<ServerVerdict>>,
 }
@@ -102,6 +105,9 @@ impl Follower {
     async fn until_leading(&self, wanted: bool) {
         let is_confirmed = || self.state.age().is_some_and(|age| age < LEADS_WITHIN);
         while (self.state.consensus().is_leader() && is_confirmed()) != wanted {
+            // Also on followers, so that a new leader does not begin the wait again.
+            let boottime = self.state.consensus().clock().boottime();
+            self.proxy_roots.observe(&self.state.local(), boottime);
             environment::next_tick(INTERVAL).await;
         }
     }
@@ -171,6 +177,7 @@ impl Follower {
         };
         let opened = servers.open(|channel| open(channel, request.clone())).await;
         let ((requests, mut responses, mut first), address) = opened?;
+        let was_upgraded = self.state.local().cluster().is_upgraded();
         self.record_locks(first.locks.take()).await?;
         self.record(received, first).await?;
         ESTATE_OUTDATED.clear("");
@@ -189,6 +196,9 @@ impl Follower {
                     checks.reset_immediately();
                 }
                 _ = checks.tick() => {
+                    if !was_upgraded && self.state.local().cluster().is_upgraded() {
+                        return Err(Status::unavailable("the cluster is upgraded, and can now store all of its limits"));
+                    }
                     let report = self.report(own);
                     if is_due(&sent, &report, sent_at.elapsed()) && requests.try_send(report.clone()).is_ok() {
                         (sent, sent_at) = (report, Instant::now());
@@ -204,6 +214,11 @@ impl Follower {
         let name = self.parent.name();
         let directory = self.state.local();
         let mut clusters = health::own(&directory, status, name, self.bundle_sync_seconds, now);
+        if let Some(own) = clusters.first_mut() {
+            let boottime = self.state.consensus().clock().boottime();
+            (own.proxy_seconds, own.proxy_root_ids) =
+                self.proxy_roots.report(&directory, boottime, now);
+        }
         if let (Some(own), Some(external)) = (clusters.first_mut(), self.state.external_address()) {
             // The parent's administrators build their contexts from these addresses.
             for member in &mut own.members {

@@ -5,7 +5,7 @@ use chancery_identity::dns;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::selector::Selector;
 use chancery_identity::swarm::is_within;
-use chancery_raft_store::model::{Department, Estate, Limits, Policy};
+use chancery_raft_store::model::{Allowance, Department, Estate, Limits, Policy};
 
 const NAME_CHARS_MAX: usize = 63;
 /// Longest prefix or allowed parent.
@@ -107,7 +107,13 @@ fn policy(trust_domain: &TrustDomain, message: api::Policy) -> Result<Policy, St
             .ok_or_else(|| "the IDs of agents begin with /spire/agent".to_owned()),
         false => selector(text),
     };
+    let allowance = Allowance::parse(
+        &message.allowed_claims,
+        &message.allowed_subject_fields,
+        &message.allowed_ip_ranges,
+    )?;
     Ok(Policy {
+        allowance: allowance.unless_empty(),
         required_selectors: list("required selector", &message.required_selectors, required)?,
         agents: list("rule for agents", &message.agents, agents)?,
         max_token_ttl: message.max_token_ttl,
@@ -146,6 +152,7 @@ pub fn keep_policy(limits: &mut api::Limits, stored: &Department) {
 /// The message of a department, without its use.
 pub fn message(department: &Department) -> api::Department {
     let (limits, policy) = (department.limits.clone(), department.policy().clone());
+    let allowance = policy.allowance().clone();
     api::Department {
         name: department.name.clone(),
         prefix: department.prefix.clone(),
@@ -166,6 +173,9 @@ pub fn message(department: &Department) -> api::Department {
                 allows_downstream: policy.allows_downstream,
                 any_process: policy.any_process,
                 allowed_namespaces: policy.allowed_namespaces,
+                allowed_claims: allowance.claims,
+                allowed_subject_fields: allowance.subject_fields,
+                allowed_ip_ranges: allowance.ip_ranges,
             }),
         }),
         suspended: department.suspended,

@@ -54,7 +54,8 @@ pub fn check_entry(
         ));
     }
     let is_moved = stored.is_none_or(|old| old.parent_path != wanted.parent_path);
-    if is_moved || gains_right {
+    let has_new_values = stored.is_some_and(|old| old.svid_values != wanted.svid_values);
+    if is_moved || gains_right || has_new_values {
         check_parent(directory, wanted)?;
     }
     match department.filter(|_| is_moved) {
@@ -93,7 +94,10 @@ fn department_of<'a>(
 fn check_parent(directory: &Directory, entry: &Entry) -> Result<(), String> {
     let parent = &entry.parent_path;
     let is_foreign = |owner: &&Arc<Department>| {
-        entry.admin || entry.downstream || !owner.contains(&entry.spiffe_path)
+        entry.admin
+            || entry.downstream
+            || !owner.contains(&entry.spiffe_path)
+            || owner.check_svid_values(&entry.svid_values).is_err()
     };
     let Some(owner) = directory.departments().of_path(parent).filter(is_foreign) else {
         return Ok(());

@@ -96,7 +96,10 @@ impl Fixture {
     fn issue(&mut self, authority: &Arc<X509Authority>, key: &PublicKey) -> IssuedCertificate {
         let draw = self.draw();
         let request = CertificateRequest {
-            profile: Profile::Workload { dns_names: vec![] },
+            profile: Profile::Workload {
+                dns_names: vec![],
+                ip_addresses: vec![],
+            },
             id: &self.id,
             public_key: key,
             subject: Subject::of_svids(),
@@ -192,6 +195,7 @@ fn jwt_svid(criterion: &mut Criterion) {
                 ttl_seconds: 300,
                 issuer: None,
                 jwt_id: None,
+                fixed: Vec::new(),
             };
             let prepared = prepare_jwt(&authority, request, &moment).unwrap();
             let signed = prepared.sign(&fixture.signer);

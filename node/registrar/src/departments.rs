@@ -12,6 +12,7 @@ use chancery_raft_store::standing::IdRights;
 use crate::Settings;
 use crate::entry::{is_owned, without_token};
 use crate::settings::Enforcement;
+use crate::svid_values;
 
 /// What becomes of a declared entry that breaks a rule.
 #[derive(Debug, PartialEq)]
@@ -54,6 +55,10 @@ pub(crate) fn judge(
     let cluster = &settings.name;
     let flags = check_flags(directory, settings, entry);
     let verdicts = [
+        verdict(
+            Enforcement::All,
+            svid_values::check_allowed(directory, settings, entry),
+        ),
         verdict(Enforcement::All, check_below(directory, cluster, entry)),
         verdict(Enforcement::NewResources, check_privileged(settings, entry)),
         verdict(
@@ -232,11 +237,15 @@ pub(crate) fn narrowed(stored: &Entry, declared: &Entry) -> Entry {
     entry
         .federates_with
         .retain(|name| declared.federates_with.contains(name));
+    let kept = stored
+        .svid_values
+        .common(&declared.svid_values, str::to_owned);
+    entry.svid_values = kept.into();
     entry
 }
 
 /// The entries that the agents of `entry` receive because of it.
-fn below<'a>(directory: &'a Directory, entry: &'a Entry) -> Vec<&'a Entry> {
+pub(crate) fn below<'a>(directory: &'a Directory, entry: &'a Entry) -> Vec<&'a Entry> {
     let (mut seen, mut todo, mut found) = (BTreeSet::new(), vec![entry], Vec::new());
     while let Some(parent) = todo.pop() {
         if seen.insert(parent.spiffe_path.as_str()) {

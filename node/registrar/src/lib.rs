@@ -39,6 +39,7 @@ mod settings;
 mod static_entry;
 mod status;
 mod status_writer;
+mod svid_values;
 #[cfg(test)]
 mod tests;
 mod trust_domain;
@@ -48,4 +49,4 @@ pub use check::{Report, check_pod};
 pub use entry::cluster_of;
 pub use model::fuzz;
 pub use run::run;
-pub use settings::{RawSettings, Settings};
+pub use settings::{RawSettings, Settings, default_parent_path};

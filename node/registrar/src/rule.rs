@@ -55,10 +55,15 @@ impl Rule {
     pub(crate) fn limit(&self, mut entry: Entry) -> Entry {
         entry.admin &= self.base.admin;
         entry.downstream &= self.base.downstream;
+        let kept = entry
+            .svid_values
+            .common(&self.base.svid_values, str::to_owned);
+        entry.svid_values = kept.into();
         entry
     }
 
     pub(crate) fn parse(spec: &Value) -> Result<Self, String> {
+        let svid_values = crate::svid_values::parse(spec)?.into();
         let spec = Spec::deserialize(spec).map_err(|error| error.to_string())?;
         let template = |field: &str, source: &str| {
             PodTemplate::parse(source).map_err(|e| format!("{field}: {e}"))
@@ -91,6 +96,7 @@ impl Rule {
                 admin: spec.admin,
                 downstream: spec.downstream,
                 hint: spec.hint.into(),
+                svid_values,
                 ..Entry::default()
             },
         })

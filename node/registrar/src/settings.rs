@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_raft_store::model::Allowance;
 use chancery_template::PodTemplate;
 use kube::api::DynamicObject;
 use regex::RegexSet;
@@ -20,6 +21,11 @@ const OWNER_LABEL: &str = "chancery/registrar";
 /// The class that the Helm chart gives to a resource before it deletes it.
 const REMOVED_CLASS: &str = "removed-from-values";
 
+/// The parent of the entries of a node's pods, without a `parent_id_template`.
+pub fn default_parent_path(cluster: &str, node_uid: &str) -> String {
+    format!("/spire/agent/k8s_psat/{cluster}/{node_uid}")
+}
+
 /// A table of `kubernetes.registrars`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -33,6 +39,9 @@ pub struct RawSettings {
     parent_id_template: Option<String>,
     enforce_departments: Option<bool>,
     privileged_ids: Vec<String>,
+    allowed_claims: Vec<String>,
+    allowed_subject_fields: Vec<String>,
+    allowed_ip_ranges: Vec<String>,
     owner_label: Option<String>,
 }
 
@@ -49,6 +58,8 @@ pub struct Settings {
     pub(crate) enforcement: Enforcement,
     /// Paths that resources may declare with the rights of `admin` or `downstream`.
     pub(crate) privileged_paths: BTreeSet<String>,
+    /// The claims, subject fields and IP addresses that resources may set.
+    pub(crate) allowance: Allowance,
     /// Paths in the server's `admin_ids`.
     pub(crate) admin_paths: BTreeSet<String>,
     owner_label: Option<String>,
@@ -110,6 +121,11 @@ impl Settings {
                 .iter()
                 .map(path)
                 .collect::<Result<_, _>>()?,
+            allowance: Allowance::parse(
+                &raw.allowed_claims,
+                &raw.allowed_subject_fields,
+                &raw.allowed_ip_ranges,
+            )?,
             admin_paths: BTreeSet::new(),
             owner_label: raw.owner_label,
             name: raw.name,
@@ -126,6 +142,11 @@ impl Settings {
             watch_classless: raw.watch_classless,
             ignored: Patterns(ignored.map_err(|error| format!("ignore_namespaces: {error}"))?),
         })
+    }
+
+    /// Whether the entries of pods have the parent [`default_parent_path`].
+    pub fn has_default_parent(&self) -> bool {
+        PodTemplate::parse(PARENT_ID).is_ok_and(|default| default == self.parent_id)
     }
 
     /// Takes note of the server's `admin_ids`, which a reload can change.

@@ -29,6 +29,7 @@ struct Spec {
 }
 
 pub(crate) fn parse(settings: &Settings, spec: &Value) -> Result<Entry, String> {
+    let svid_values = crate::svid_values::parse(spec)?.into();
     let spec = Spec::deserialize(spec).map_err(|error| error.to_string())?;
     let base = Entry {
         x509_svid_ttl: entry::seconds("x509SVIDTTL", &spec.x509_svid_ttl)?,
@@ -38,6 +39,7 @@ pub(crate) fn parse(settings: &Settings, spec: &Value) -> Result<Entry, String> 
         downstream: spec.downstream,
         store_svid: spec.store_svid,
         hint: spec.hint.into(),
+        svid_values,
         ..Entry::default()
     };
     let Spec {

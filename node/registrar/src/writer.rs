@@ -23,6 +23,7 @@ use crate::departments::{self, Verdict};
 use crate::entry::{id_of, is_owned};
 use crate::model::{Declared, Model};
 use crate::replaced_nodes::has_replaced_node;
+use crate::svid_values;
 
 /// Entries in one round of commands.
 const BATCH_ITEMS_MAX: usize = 256;
@@ -106,6 +107,17 @@ impl Writer {
             ChangeKind::AgentSet(_) => &[Rule::Parent],
             _ => &[],
         };
+        let of_values: &[Rule] = match change {
+            ChangeKind::EntryRemoved(old)
+            | ChangeKind::EntrySet {
+                before: Some(old), ..
+            } if is_foreign(&old.id) => &[Rule::DifferentClaims, Rule::ValuesBelow],
+            ChangeKind::EntryRemoved(_)
+            | ChangeKind::EntrySet {
+                before: Some(_), ..
+            } => &[Rule::DifferentClaims],
+            _ => &[],
+        };
         let had_rights = match change {
             ChangeKind::EntryRemoved(old)
             | ChangeKind::EntrySet {
@@ -113,7 +125,12 @@ impl Writer {
             } => old.admin || old.downstream,
             _ => false,
         };
-        let lifted = [lifted, had_rights.then_some(Rule::ResourceId).as_slice()].concat();
+        let lifted = [
+            lifted,
+            of_values,
+            had_rights.then_some(Rule::ResourceId).as_slice(),
+        ]
+        .concat();
         if !lifted.is_empty() {
             let refused = lifted.iter().filter_map(|r| model.refused_pods.remove(r));
             model.changed_pods.extend(refused.flatten());
@@ -264,14 +281,19 @@ impl Writer {
                 continue;
             };
             let (settings, mut entry) = (&model.settings, declared.clone());
-            let verdict =
-                departments::judge(&directory, settings, declared, *is_exempt, &batch.create);
+            let same_claims =
+                svid_values::check_same_claims(&directory, model, declared, &batch.create);
+            let verdict = same_claims.err().map(Verdict::Refused).or_else(|| {
+                departments::judge(&directory, settings, declared, *is_exempt, &batch.create)
+            });
             self.breaches
                 .extend(verdict.map(|verdict| (id.clone(), verdict)));
             if let Some(Verdict::Refused(breach)) = self.breaches.get(&id) {
                 self.failures.insert(id.clone(), breach.to_string());
                 let Some(stored) = stored else { continue };
                 entry = departments::narrowed(stored, declared);
+                entry.svid_values =
+                    svid_values::narrowed(settings, stored, declared, breach).into();
                 if !is_exempt && departments::check_privileged(settings, &entry).is_err() {
                     entry.admin = false;
                     entry.downstream = false;

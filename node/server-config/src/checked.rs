@@ -69,6 +69,8 @@ pub struct Config {
     pub node_attestors: NodeAttestors,
     /// Everything that uses the API servers of Kubernetes clusters.
     pub kubernetes: super::Kubernetes,
+    /// The Istio meshes whose CA this cluster is.
+    pub istio: Option<chancery_istio::Settings>,
     /// A cluster that its servers replace when they start.
     pub recovery: Option<super::Recovery>,
     /// `[backup]`.
@@ -231,6 +233,8 @@ pub struct Issuance {
     pub jwt_key_type: CaKeyType,
     /// `iss` claim of JWT-SVIDs.
     pub jwt_issuer: Option<String>,
+    /// Whether an X.509-SVID without a common name has its SPIFFE ID in the subject.
+    pub unique_subjects: bool,
     /// Whether JWT-SVIDs are disabled.
     pub disable_jwt_svids: bool,
     /// Whether WIT-SVIDs are issued.

@@ -69,6 +69,10 @@ impl Defaults {
         self == Self::Safe
     }
 
+    pub(crate) fn unique_subjects(self) -> bool {
+        self == Self::Safe
+    }
+
     pub(crate) fn allows_non_root_ports(self) -> bool {
         self == Self::Spire
     }
@@ -155,6 +159,7 @@ impl Config {
         let values = [
             ("issuance.ca_ttl", self.issuance.ca_ttl < Defaults::Safe.ca_ttl(&self.keys, has_parent),
                 format!("a CA lasts only {}", format_duration(self.issuance.ca_ttl))),
+            ("issuance.unique_subjects", !self.issuance.unique_subjects, "all X.509-SVIDs without a DNS name have the same subject".to_owned()),
             ("agents.return_within", true, "hosts cannot return after their SVID has expired".to_owned()),
             (ADMIN_SOCKET, true, "the admin socket is below /tmp, which all users share".to_owned()),
             ("oidc.own_keys_only", self.web.oidc.is_some(), "OIDC verifiers also accept the keys of other clusters".to_owned()),

@@ -12,6 +12,7 @@ use chancery_config::{
 };
 use chancery_identity::id::TrustDomain;
 use chancery_issuance::authority::kubelets::SYNC_SECONDS_MAX;
+use chancery_istio::Settings as Istio;
 use chancery_kubernetes::{ApiServer, Resource};
 use chancery_registrar::Settings;
 use serde::Deserialize;
@@ -34,7 +35,7 @@ pub struct Kubernetes {
     pub registrars: Vec<Settings>,
     /// Where the trust bundle is published.
     pub bundle_config_maps: Vec<BundleConfigMap>,
-    /// Seconds within which kubelets update these ConfigMaps in pods; 0 if there are none.
+    /// Seconds within which kubelets update these ConfigMaps, and those of Istio meshes, in pods; 0 if there are none.
     pub bundle_sync_seconds: u32,
     /// The StatefulSet of the servers.
     pub stateful_set: Option<StatefulSet>,
@@ -96,8 +97,11 @@ const REGISTRAR_KEYS: &[Key] = &[
     key("cluster_domain", TEXT, Absent("`\"cluster.local\"`"), "DNS domain of the cluster."),
     key("class_name", TEXT, Absent("resources without a class"), "Only custom resources with this `className` apply."),
     key("owner_label", NAME, Absent("none"), "Resources whose label `chancery/registrar` has this value apply, whatever their class. The Helm chart sets it."),
-    key("enforce_departments", Kind::Bool, Absent("`true`, except for [exempt resources](reference/registrar.md#exempt-resources)"), "Writes no entry that breaks the [limits of its department](reference/registrar.md#departments). With `false`, such an entry only causes a warning."),
-    key("privileged_ids", TEXTS, Absent("none"), "SPIFFE IDs with [the rights of `admin` or `downstream`](reference/registrar.md#admin-and-downstream) that custom resources may declare."),
+    key("enforce_departments", Kind::Bool, Absent("`true`, except for [exempt resources](guides/kubernetes.md#exempt-resources)"), "Writes no entry that breaks the [limits of its department](guides/kubernetes.md#departments). With `false`, such an entry only causes a warning."),
+    key("privileged_ids", TEXTS, Absent("none"), "SPIFFE IDs with [the rights of `admin` or `downstream`](guides/kubernetes.md#admin-and-downstream) that custom resources may declare."),
+    key("allowed_claims", TEXTS, Absent("none"), "[Claims](guides/claims.md#who-may-set-them) that custom resources may set, each as `NAME=VALUE`. A value may end with `*`."),
+    key("allowed_subject_fields", TEXTS, Absent("none"), "Subject fields that custom resources may set, each as `TYPE=VALUE`. A value may end with `*`."),
+    key("allowed_ip_ranges", TEXTS, Absent("none"), "IP addresses that custom resources may set, each as a range such as `10.1.0.0/16`."),
     key("watch_classless", Kind::Bool, Absent("`false`"), "Resources without a `className` apply too."),
     key("ignore_namespaces", TEXTS, Absent("`kube-system`, `kube-public`, `spire-system`"), "Pods get no entries if one of these regular expressions matches a part of the name of their namespace."),
     key("parent_id_template", Kind::Text { bytes_max: 4_096 }, Absent("the `k8s_psat` agent of the pod's Kubernetes node"), "Template of the parent ID of a pod's entries."),
@@ -137,14 +141,14 @@ impl Kubernetes {
 }
 
 #[rustfmt::skip]
-pub(super) fn read(file: &mut ConfigFile, trust_domain: Option<&TrustDomain>, own: Option<&HostPort>, cluster: &Cluster) -> Kubernetes {
+pub(super) fn read(file: &mut ConfigFile, trust_domain: Option<&TrustDomain>, own: Option<&HostPort>, cluster: &Cluster) -> (Kubernetes, Option<Istio>) {
     let attested_clusters: Vec<ClusterSettings> = file.or(ATTESTED, tables(CLUSTERS_MAX, ATTESTED_KEYS), "[]",
-        "Kubernetes clusters whose agents [attest by service account tokens](reference/kubernetes-attestation.md).");
+        "Kubernetes clusters whose agents [attest by service account tokens](reference/node-attestation.md#k8s_psat).");
     file.check(ATTESTED, check_names(attested_clusters.iter().map(|cluster| &cluster.name)));
     file.check(ATTESTED, attested_clusters.iter().try_for_each(check_accounts));
 
     let registrars = file.or(REGISTRARS, tables(CLUSTERS_MAX, REGISTRAR_KEYS), "[]",
-        "Kubernetes clusters whose pods get [entries from custom resources](reference/registrar.md). Must be the same on every server, because the leader runs the registrars.");
+        "Kubernetes clusters whose pods get [entries from custom resources](guides/kubernetes.md#the-registrar). Must be the same on every server, because the leader runs the registrars.");
     let registrars = registrars.into_iter().filter_map(|raw| file.check(REGISTRARS, Settings::new(raw, trust_domain?)));
     let registrars: Vec<_> = registrars.collect();
     file.check(REGISTRARS, check_names(registrars.iter().map(|registrar| &registrar.name)));
@@ -157,8 +161,7 @@ pub(super) fn read(file: &mut ConfigFile, trust_domain: Option<&TrustDomain>, ow
         kubeconfig: raw.kube_config_file,
     })).collect();
     let sync_time = file.or("kubernetes.bundle_sync_time", duration(Duration::ZERO, Duration::from_secs(SYNC_SECONDS_MAX.into())), "\"100s\"",
-        "A new root [waits this long](concepts/authorities.md#kubelets) before it signs, so that kubelets can update these ConfigMaps in pods.");
-    let bundle_sync_seconds = if bundle_config_maps.is_empty() { 0 } else { u32::try_from(sync_time.as_secs()).unwrap_or(SYNC_SECONDS_MAX) };
+        "A new root [waits this long](runbooks/rotate-an-authority.md#kubelets) before it signs, so that kubelets can update these ConfigMaps, and those of an Istio mesh, in pods.");
 
     let name = file.optional(STATEFUL_SET, text(320), "none",
         "`NAMESPACE/NAME` of the StatefulSet that runs the servers. [Its pods join the cluster](reference/helm-chart.md#members-and-volumes), without tokens.");
@@ -166,7 +169,11 @@ pub(super) fn read(file: &mut ConfigFile, trust_domain: Option<&TrustDomain>, ow
     let claim = file.optional(CLAIM, text(320), "none", "`NAMESPACE/NAME` of this server's PersistentVolumeClaim. The server annotates it, so that Argo CD does not delete it.");
     let claim_path = claim.and_then(|name| file.check(CLAIM, object_path(Resource::v1("", "persistentvolumeclaims"), &name)));
     let stateful_set = name.and_then(|name| file.check(STATEFUL_SET, stateful_set(&name, claim_path, kubeconfig, own?, cluster)));
-    Kubernetes { attested_clusters, registrars, bundle_config_maps, bundle_sync_seconds, stateful_set }
+
+    let istio = Istio::read(file, &registrars);
+    let has_config_maps = !bundle_config_maps.is_empty() || istio.is_some();
+    let bundle_sync_seconds = if has_config_maps { u32::try_from(sync_time.as_secs()).unwrap_or(SYNC_SECONDS_MAX) } else { 0 };
+    (Kubernetes { attested_clusters, registrars, bundle_config_maps, bundle_sync_seconds, stateful_set }, istio)
 }
 
 fn stateful_set(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Read as _;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -18,10 +19,23 @@ use crate::{Config, Keys};
 const CA_FILE_BYTES_MAX: u64 = 2 << 20;
 
 /// The sections of the public listeners. Their addresses belong to the node, but every member should have them.
-pub const LISTENERS: [&str; 2] = ["oidc", "federation.bundle_endpoint"];
+pub const LISTENERS: [&str; 3] = ["oidc", "federation.bundle_endpoint", "istio"];
 
 /// A node serves metrics over TLS if it sets one of these keys.
 pub const METRICS_TLS_KEYS: [&str; 2] = ["metrics.tls.cert_file", "metrics.tls.use_spire_svid"];
+
+/// The keys of `[metrics]` that a joining server can take over, besides the address.
+const METRICS_KEYS: [&str; 3] = [
+    "metrics.spire_names",
+    "metrics.tls.use_spire_svid",
+    "metrics.tls.authorized_spiffe_ids",
+];
+
+/// Whether other machines can reach this value of `metrics.address`, as [`Setting::shown`] has it.
+pub fn is_on_network(shown: &str) -> bool {
+    let address = shown.trim_matches(['"', '\'']).parse::<SocketAddr>();
+    address.is_ok_and(|address| !address.ip().is_loopback())
+}
 
 /// The key that is among a node's values, even without a value, exactly if the node has this listener.
 pub fn listener_key(section: &str) -> String {
@@ -102,7 +116,13 @@ impl Values {
         let listeners = LISTENERS
             .into_iter()
             .filter(|section| self.0.contains_key(&listener_key(section)))
-            .chain(METRICS_TLS_KEYS.iter().any(is_set).then_some("metrics.tls"));
+            .chain(METRICS_TLS_KEYS.iter().any(is_set).then_some("metrics.tls"))
+            .chain(
+                self.0
+                    .get("metrics.address")
+                    .filter(|address| is_on_network(&address.shown))
+                    .map(|_| "metrics"),
+            );
         let set = self
             .iter()
             .filter(|(_, s)| !s.is_default)
@@ -149,6 +169,7 @@ impl Values {
     }
 
     /// The cluster's keys that do not have their default, with the contents of CA files in place of their paths.
+    /// Also `[metrics]`, unless it needs files that the joiner lacks.
     pub fn for_joiner(&self) -> Table {
         let mut table = Table::new();
         for (path, setting) in self
@@ -159,8 +180,35 @@ impl Values {
                 set_key(&mut table, path, value.clone());
             }
         }
+        let own = |key: &str| self.0.get(key).filter(|s| !s.is_default)?.value.clone();
+        if own("metrics.tls.cert_file").is_none() && own("metrics.tls.client_ca_file").is_none() {
+            for key in METRICS_KEYS.into_iter().chain(["metrics.address"]) {
+                if let Some(value) = own(key) {
+                    set_key(&mut table, key, value);
+                }
+            }
+        }
         table
     }
+}
+
+/// The `[metrics]` of [`Values::for_joiner`], so that a new server is monitored like its inviter. An address counts only if
+/// it is a wildcard, because any other one belongs to the inviter's machine. `port` replaces its port.
+pub fn received_metrics(settings: &Table, port: Option<u16>) -> Table {
+    let mut table = Table::new();
+    let address = get(settings, "metrics.address")
+        .and_then(|address| address.as_str()?.parse::<SocketAddr>().ok())
+        .filter(|address| address.ip().is_unspecified());
+    if let Some(address) = address {
+        let address = SocketAddr::new(address.ip(), port.unwrap_or(address.port()));
+        set_key(&mut table, "metrics.address", address.to_string().into());
+    }
+    for key in METRICS_KEYS {
+        if let Some(value) = get(settings, key) {
+            set_key(&mut table, key, value.clone());
+        }
+    }
+    table
 }
 
 /// Turns [`Values::for_joiner`] into keys of a file, and drops all that are not the cluster's. `store`
@@ -315,6 +363,7 @@ fn derived(config: &Config, path: &str) -> Option<Value> {
         "agents.return_within" => {
             format_duration(Duration::from_secs(config.agents.return_within.into()))
         }
+        "issuance.unique_subjects" => return Some(issuance.unique_subjects.into()),
         "oidc.own_keys_only" => return Some(config.web.own_keys_only.into()),
         "node_attestors.http_challenge.allow_non_root_ports" => {
             let attestors = &config.node_attestors.built_in;
@@ -340,6 +389,7 @@ fn derived(config: &Config, path: &str) -> Option<Value> {
 fn applies(config: &Config, path: &str) -> bool {
     match path.split('.').collect::<Vec<_>>()[..] {
         ["keys", "pkcs11", ..] => matches!(config.keys, Keys::Pkcs11(_)),
+        ["istio", ..] => config.istio.as_ref().is_some_and(|of| of.address.is_some()),
         ["oidc", ..] => config.web.oidc.is_some(),
         ["federation", "bundle_endpoint", ..] => config.web.bundle.is_some(),
         ["node_attestors", "k8s_psat", ..] => true,

@@ -35,6 +35,7 @@ pub(super) fn new_authorities(config: &Config) -> AuthoritySettings {
         trust_domain: config.trust_domain.clone(),
         kinds: issued_kinds(config),
         bundle_sync_seconds: config.kubernetes.bundle_sync_seconds,
+        proxy_seconds: config.proxy_seconds(),
     }
 }
 
@@ -111,6 +112,7 @@ pub(super) fn lifetimes(config: &Config) -> Lifetimes {
         jwt_issuer: config.issuance.jwt_issuer.clone(),
         wit: seconds(config.issuance.default_wit_svid_ttl),
         wit_issuer: config.issuance.wit_issuer.clone(),
+        unique_subjects: config.issuance.unique_subjects,
         kinds: issued_kinds(config),
     }
 }

@@ -79,6 +79,9 @@ pub(super) fn create_in(
     if txn.is_in_swarm(&draft.spiffe_path)? {
         return Ok(refused(Refusal::EntryInSwarm));
     }
+    if let Err(stop) = limits.check_claims(txn, None, draft) {
+        return stopped(stop);
+    }
     if let Err(stop) = limits.take_room(txn, None, draft) {
         return stopped(stop);
     }
@@ -97,6 +100,9 @@ pub(super) fn create_in(
 
 /// Each entry succeeds or fails on its own, in order. An update may make two entries similar; only
 /// `create` checks for that.
+///
+/// The entries of one SPIFFE ID can only change their claims together. So a command that sets claims changes nothing
+/// if they differ at its end.
 pub(super) fn update(
     txn: &mut Txn<'_>,
     limits: &mut Confinement,
@@ -104,12 +110,44 @@ pub(super) fn update(
 ) -> Ruling {
     let mut outcome = Outcome::default();
     let mut room = Room::new();
+    let mut all_fields = command.updates.iter().filter_map(|update| update.fields);
+    let compares_last = all_fields.any(|fields| fields.svid_values) && limits.defer_claims();
     for update in &command.updates {
         outcome
             .entries
             .push(room.fit(update_one(txn, limits, update)?));
     }
+    if compares_last {
+        let mut done = Vec::from_iter(command.updates.iter().zip(&mut outcome.entries));
+        done.retain(|(_, result)| result.refusal() == Refusal::None);
+        let mut refusal = None;
+        for (update, _) in &done {
+            refusal = different_claims(txn, limits, &update.id)?;
+            if refusal.is_some() {
+                break;
+            }
+        }
+        if let Some(refusal) = refusal {
+            txn.roll_back();
+            for (_, result) in done {
+                result.clone_from(&refusal);
+            }
+        }
+    }
     Ok(Ok(outcome))
+}
+
+/// The refusal for the stored entry with this id, if another of its SPIFFE ID has other claims.
+pub(super) fn different_claims(
+    txn: &Txn<'_>,
+    limits: &Confinement,
+    id: &str,
+) -> Result<Option<EntryResult>, StoreError> {
+    let Some(entry) = txn.entry(id)? else {
+        return Ok(None);
+    };
+    let compared = limits.compare_claims(txn, &entry);
+    compared.err().map(stopped).transpose()
 }
 
 fn update_one(
@@ -151,6 +189,9 @@ fn update_one(
     if federates_anew && let Some(refused) = federation::unknown_bundle(txn, &entry.federates_with)?
     {
         return Ok(refused);
+    }
+    if let Err(stop) = limits.check_claims(txn, Some(&before), &entry) {
+        return stopped(stop);
     }
     if let Err(stop) = limits.take_room(txn, Some(&before), &entry) {
         return stopped(stop);

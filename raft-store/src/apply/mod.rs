@@ -228,6 +228,7 @@ fn run(txn: &mut Txn<'_>, actor: Option<&Actor>, command: &Command) -> Ruling {
     }
     let principal = actor.and_then(|actor| actor.principal.as_deref());
     let limits = &mut Confinement::of(txn, principal)?;
+    limits.proposed_by(actor);
     if let Err(stop) = confine::check_admin_entry(txn, actor)
         .and_then(|()| limits.check(txn, command))
         .and_then(|()| origin::check_lock_stays(txn, limits, command))
@@ -341,6 +342,8 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::RevokeInvitation(c) => invitation::revoke(txn, c),
         Command::InheritAuthority(c) => authority::inherit(txn, c),
         Command::SetHostGroup(c) => host::set_group(txn, c),
+        Command::SetPresence(c) => host::set_presence(txn, c),
+        Command::ConfirmHsmBackup(c) => authority::confirm_hsm_backup(txn, *c),
         Command::PruneFormerEntries(c) => host::prune_former_entries(txn, c),
         Command::RegisterLastingKey(c) => returns::register_key(txn, c),
         Command::SetParentToken(c) => vouch::set_parent_token(txn, c),

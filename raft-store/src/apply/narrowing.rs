@@ -171,6 +171,7 @@ fn entry(
         admin: stored.admin && later.admin,
         downstream: stored.downstream && later.downstream,
         dns_names: both(&stored.dns_names, &later.dns_names).into(),
+        svid_values: stored.svid_values.common(&later.svid_values, redact).into(),
         federates_with: both(&stored.federates_with, &later.federates_with).into(),
         expires_at: earlier(stored.expires_at, later.expires_at),
         x509_svid_ttl: shorter(stored.x509_svid_ttl, later.x509_svid_ttl, defaults.x509),
@@ -221,6 +222,7 @@ fn limits(stored: &Department, later: &Department) -> Limits {
             &other.allowed_namespaces,
             |one, of| one == of || of == Policy::ANY_NAMESPACE,
         ),
+        allowance: own.allowance().within(other.allowance()),
     };
     let is_below = |name: &str, suffix: &str| {
         name.strip_suffix(suffix)

@@ -23,11 +23,15 @@ pub(super) fn apply(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Apply
     }
     txn.forget_deleted_entries()?;
     let mut refused = Vec::new();
+    limits.defer_claims();
     for (position, change) in (0..).zip(&command.changes) {
         let result = make(txn, limits, &command.set, change)?;
         if result.refusal() != Refusal::None && refused.len() < SetOutcome::REFUSED_MAX {
             refused.push(RefusedChange { position, result });
         }
+    }
+    if refused.is_empty() {
+        refused = different_claims(txn, limits, command)?;
     }
     if !refused.is_empty() {
         txn.roll_back();
@@ -38,6 +42,25 @@ pub(super) fn apply(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Apply
         set: Some(SetOutcome { revision, refused }),
         ..Outcome::default()
     }))
+}
+
+/// The changes after which an entry has other claims than another one of its SPIFFE ID.
+fn different_claims(
+    txn: &Txn<'_>,
+    limits: &Confinement,
+    command: &ApplySet,
+) -> Result<Vec<RefusedChange>, StoreError> {
+    let mut refused = Vec::new();
+    for (position, change) in (0..).zip(&command.changes) {
+        if let Some(SetObject::Entry(wanted)) = &change.object
+            && change.action() != SetAction::Delete
+            && refused.len() < SetOutcome::REFUSED_MAX
+            && let Some(result) = entry::different_claims(txn, limits, &wanted.id)?
+        {
+            refused.push(RefusedChange { position, result });
+        }
+    }
+    Ok(refused)
 }
 
 fn make(

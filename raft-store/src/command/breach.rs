@@ -95,6 +95,16 @@ pub enum Rule {
     HostName = 33,
     /// A custom resource declares an ID that has `admin` or `downstream` only if the configuration lists it.
     ResourceId = 34,
+    /// Claims must be allowed. Without a department, the rule is a registrar's; so are the next three.
+    Claim = 40,
+    /// Subject fields must be allowed.
+    SubjectField = 41,
+    /// IP addresses must be allowed.
+    IpAddress = 42,
+    /// No SPIFFE ID whose hosts receive an entry with values that are not allowed.
+    ValuesBelow = 43,
+    /// All entries with one SPIFFE ID have the same claims. `limit` is the ID of the other entry.
+    DifferentClaims = 44,
 }
 
 impl Breach {
@@ -132,7 +142,28 @@ impl fmt::Display for Breach {
         } = self;
         let update =
             format!("an administrator can change that with `chancery department update {name}");
+        let not_allowed = |what: &str, flag: &str, key: &str| match name.as_str() {
+            "" => format!(
+                "a custom resource may not have the {what} {value}; remove it, or add it to the registrar's {key}"
+            ),
+            _ => format!(
+                "department {name} may not have the {what} {value}, nor change an entry that has it; {update} {flag}`"
+            ),
+        };
         f.write_str(&match self.rule() {
+            Rule::Claim => not_allowed("claim", "-allowClaim", "allowed_claims"),
+            Rule::SubjectField => not_allowed("subject field", "-allowSubject", "allowed_subject_fields"),
+            Rule::IpAddress => not_allowed("IP address", "-allowIP", "allowed_ip_ranges"),
+            Rule::ValuesBelow => format!(
+                "the hosts of {value} receive an entry with claims, subject fields or IP addresses that {} may not set, so it may not change which hosts those are; ask an administrator of the cluster",
+                match name.as_str() {
+                    "" => "the registrar".to_owned(),
+                    _ => format!("department {name}"),
+                }
+            ),
+            Rule::DifferentClaims => format!(
+                "entry {limit} has the SPIFFE ID {value} too, but other claims, and all entries of an ID must have the same; use its claims or another ID, or change all of them in one `chancery apply` or `chancery entry update -data`"
+            ),
             Rule::Role => "no role of the caller allows this; see `chancery whoami`".to_owned(),
             Rule::Prefix if limit.is_empty() => {
                 format!("path {value} is not in a department that the caller may change")

@@ -76,6 +76,9 @@ pub struct EntryFields {
     /// [`Entry::wit_svid_ttl`]
     #[prost(bool, tag = "14")]
     pub wit_svid_ttl: bool,
+    /// [`Entry::svid_values`]
+    #[prost(bool, tag = "15")]
+    pub svid_values: bool,
 }
 
 impl EntryFields {
@@ -95,6 +98,13 @@ impl EntryFields {
         store_svid: true,
         hint: true,
         additional_attributes: true,
+        svid_values: true,
+    };
+
+    /// Those that SPIRE's clients know.
+    pub const OF_SPIRE: Self = Self {
+        svid_values: false,
+        ..Self::ALL
     };
 }
 
@@ -144,6 +154,9 @@ impl EntryUpdate {
         }
         if fields.hint {
             changed.hint.clone_from(&values.hint);
+        }
+        if fields.svid_values {
+            changed.svid_values.clone_from(&values.svid_values);
         }
         if fields.additional_attributes {
             changed.disable_x509_svid_prefetch = values.disable_x509_svid_prefetch;

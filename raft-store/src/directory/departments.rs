@@ -217,8 +217,8 @@ impl Entries {
             self.count += 1;
             self.automatic += usize::from(entry.is_automatic());
         }
-        if let Some(path) = department.guarded_path(entry) {
-            self.guarded.insert(entry.id.to_string(), path.to_owned());
+        if let Some(guard) = department.guard(entry) {
+            self.guarded.insert(entry.id.to_string(), guard);
         }
     }
 }

@@ -7,9 +7,10 @@ use super::SERVER_PATH;
 use super::basis::{Changes, LookupKey};
 use super::by_name::ByName;
 use super::by_sequence::BySequence;
+use super::departments::Counts;
 use super::expiry::Expiry;
 use super::pool::Pool;
-use crate::model::{Entry, Selector};
+use crate::model::{Entry, Selector, SvidValues};
 
 /// Entries of one SPIFFE ID that are compared with a new entry for similarity. If there are more,
 /// it is cheaper to search the tables.
@@ -34,6 +35,9 @@ pub(super) struct Entries {
     selectors: Pool<Vec<Selector>>,
     /// Lists of trust domains and of DNS names.
     names: Pool<Vec<String>>,
+    svid_values: Pool<SvidValues>,
+    /// Number of the entries with claims, by SPIFFE path.
+    with_claims: Counts,
     pub(super) changes: Changes,
 }
 
@@ -49,6 +53,8 @@ impl Default for Entries {
             texts: Pool::default(),
             selectors: Pool::default(),
             names: Pool::default(),
+            svid_values: Pool::default(),
+            with_claims: Counts::default(),
             changes: Changes::default(),
         }
     }
@@ -68,6 +74,10 @@ impl Entries {
         self.selectors.share(&mut entry.selectors);
         self.names.share(&mut entry.federates_with);
         self.names.share(&mut entry.dns_names);
+        self.svid_values.share(&mut entry.svid_values);
+        if !entry.svid_values.claims.is_empty() {
+            self.with_claims.add(&entry.spiffe_path);
+        }
         let entry = Arc::new(entry);
         self.by_id.insert(&entry);
         self.named.insert(&entry);
@@ -104,6 +114,10 @@ impl Entries {
         self.selectors.release(&entry.selectors);
         self.names.release(&entry.federates_with);
         self.names.release(&entry.dns_names);
+        self.svid_values.release(&entry.svid_values);
+        if !entry.svid_values.claims.is_empty() {
+            self.with_claims.remove(&entry.spiffe_path);
+        }
         if let Some(selector) = alias_selector(&entry) {
             self.changes.note(LookupKey::aliases(selector));
             if let Some(aliases) = self.aliases.get_mut(selector) {
@@ -126,6 +140,11 @@ impl Entries {
         let mut named = self.named.from(entry.spiffe_path.as_bytes(), 0);
         let mut looked_at = named.by_ref().take(LOOKED_AT_MAX);
         looked_at.any(|other| other.parent_path == entry.parent_path) || named.next().is_some()
+    }
+
+    /// Whether an entry with this SPIFFE path has claims.
+    pub(super) fn has_claims(&self, path: &str) -> bool {
+        self.with_claims.get(path) > 0
     }
 
     /// Node aliases that may apply to an agent with this selector.

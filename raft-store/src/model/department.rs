@@ -3,8 +3,9 @@
 use chancery_identity::swarm::is_within;
 use prost::Message;
 
-use super::{Entry, FederatedBundle, Policy};
+use super::{Entry, FederatedBundle, Policy, SvidValues};
 use crate::command::{Breach, Rule};
+use crate::view::Guard;
 
 /// A part of the estate that a team manages itself.
 #[derive(Clone, PartialEq, Message)]
@@ -150,12 +151,21 @@ impl Department {
         Err(Breach::new(Rule::DnsName, &self.name, name, suffixes))
     }
 
-    /// Checks the DNS names, the federation and the TTLs of an entry.
+    /// Checks that an SVID may have these claims, subject fields and IP addresses.
+    ///
+    /// # Errors
+    /// The first that it may not have.
+    pub fn check_svid_values(&self, values: &SvidValues) -> Result<(), Breach> {
+        self.policy().allowance().check(&self.name, values)
+    }
+
+    /// Checks the DNS names, the other values of SVIDs, the federation and the TTLs of an entry.
     ///
     /// # Errors
     /// The first value that it may not have.
     pub fn check_values(&self, entry: &Entry) -> Result<(), Breach> {
         self.check_dns_names(&entry.dns_names)?;
+        self.check_svid_values(&entry.svid_values)?;
         let mut federated = entry.federates_with.iter();
         if let Some(other) = federated.find(|other| !self.limits.federates_with.contains(other)) {
             return Err(Breach::new(Rule::Federation, &self.name, other, ""));
@@ -189,13 +199,15 @@ impl Department {
             .any(|parent| is_within(path, parent))
     }
 
-    /// The path in this department by which the entry gives rights beyond it, if it does.
-    pub fn guarded_path<'a>(&self, entry: &'a Entry) -> Option<&'a str> {
-        if self.contains(&entry.spiffe_path) {
-            (entry.admin || entry.downstream).then_some(&entry.spiffe_path)
+    /// How the entry may give rights beyond this department to one of its paths.
+    pub fn guard(&self, entry: &Entry) -> Option<Guard> {
+        let has_parent = || self.contains(&entry.parent_path);
+        if !self.contains(&entry.spiffe_path) {
+            has_parent().then(|| Guard::Path(entry.parent_path.to_string()))
+        } else if entry.admin || entry.downstream {
+            Some(Guard::Path(entry.spiffe_path.to_string()))
         } else {
-            self.contains(&entry.parent_path)
-                .then_some(&entry.parent_path)
+            (!entry.svid_values.is_empty() && has_parent()).then_some(Guard::SvidValues)
         }
     }
 }

@@ -6,7 +6,7 @@ mod wire;
 use prost::Message;
 
 pub use self::position::Position;
-use super::{Shared, Text};
+use super::{Shared, SvidValues, Text};
 
 /// A selector of an entry or an agent.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
@@ -65,10 +65,12 @@ pub struct Entry {
     pub wit_svid_ttl: i32,
     /// `None` in entries from before feature level 25. A new entry without one follows all others.
     pub position: Option<Position>,
+    /// Claims, subject fields and IP addresses of its SVIDs. Only from feature level 25.
+    pub svid_values: Shared<SvidValues>,
 }
 
-// With the two counts of an `Arc`, an entry fits the allocator's size class of 192 bytes.
-const _: () = assert!(size_of::<Entry>() <= 176);
+// Each byte counts a million times, so a field that few entries have is behind a pointer.
+const _: () = assert!(size_of::<Entry>() <= 184);
 
 impl Entry {
     /// Encoded size of an entry at most: each authorized agent keeps it in memory, and a page of

@@ -3,7 +3,7 @@
 use chancery_identity::swarm::is_within;
 use prost::Message;
 
-use super::{Agent, Department, Entry, Selector};
+use super::{Agent, Allowance, Department, Entry, Selector};
 use crate::command::{Breach, Rule};
 
 /// Part of a department's limits.
@@ -31,6 +31,9 @@ pub struct Policy {
     /// Kubernetes namespaces that its IDs may name as `/ns/NAME/`; `*` stands for all.
     #[prost(string, repeated, tag = "7")]
     pub allowed_namespaces: Vec<String>,
+    /// The claims, subject fields and IP addresses that its entries may have; `None` for none.
+    #[prost(message, optional, tag = "8")]
+    pub allowance: Option<Allowance>,
 }
 
 impl Policy {
@@ -40,7 +43,12 @@ impl Policy {
 
     /// Whether it has a value that nodes of the last release would drop.
     pub(crate) fn needs_upgrade(&self) -> bool {
-        self.any_process || !self.allowed_namespaces.is_empty()
+        self.any_process || !self.allowed_namespaces.is_empty() || self.allowance.is_some()
+    }
+
+    /// Its allowance, which may be empty.
+    pub fn allowance(&self) -> &Allowance {
+        self.allowance.as_ref().unwrap_or(Allowance::NONE)
     }
 }
 
@@ -55,6 +63,7 @@ impl Department {
             allows_downstream: false,
             any_process: false,
             allowed_namespaces: Vec::new(),
+            allowance: None,
         };
         self.limits.policy.as_deref().unwrap_or(&DEFAULT)
     }

@@ -233,7 +233,9 @@ fn check_row(header: &Header, table: Table, key: &[u8], value: &[u8]) -> Result<
             key.len() == 8 && std::str::from_utf8(value).is_ok()
         }
         Table::EntrySimilar => key.len() > 32 && value.is_empty(),
-        Table::EntryParent | Table::EntryFederation => key.contains(&0) && value.is_empty(),
+        Table::EntryParent | Table::EntryFederation | Table::EntryClaims => {
+            key.contains(&0) && value.is_empty()
+        }
     };
     if own_key {
         Ok(())

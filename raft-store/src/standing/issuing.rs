@@ -66,6 +66,9 @@ pub fn may_issue_entry(directory: &Directory, entry: &Entry) -> Result<Issuable,
     let departments = directory.departments();
     let path = &entry.spiffe_path;
     let own = departments.own();
+    if let Some(own) = own {
+        own.check_svid_values(&entry.svid_values)?;
+    }
     if !directory.is_attached_server(entry)
         || directory.is_locked(path)
         || own.is_some_and(|own| !own.may_issue_entry(entry))

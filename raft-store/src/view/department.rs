@@ -18,8 +18,17 @@ use crate::store::StoreError;
 /// Key of the one row of [`Table::Estate`].
 pub(crate) const ESTATE_KEY: &[u8] = b"estate";
 
-/// By entry id, the path in a department by which that entry gives rights beyond the department.
-pub type Guarded = BTreeMap<String, String>;
+/// By entry id, how that entry may give rights beyond a department.
+pub type Guarded = BTreeMap<String, Guard>;
+
+/// How an entry may give rights beyond a department. It does not depend on the department's limits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Guard {
+    /// To whoever has this path of the department.
+    Path(String),
+    /// Its parent is in the department, and it has values that the department may not be allowed.
+    SvidValues,
+}
 
 /// Departments.
 impl Txn<'_> {
@@ -142,8 +151,8 @@ impl Txn<'_> {
             }
         };
         for entry in &entries {
-            if let Some(path) = department.guarded_path(entry) {
-                guarded.insert(entry.id.to_string(), path.to_owned());
+            if let Some(guard) = department.guard(entry) {
+                guarded.insert(entry.id.to_string(), guard);
             }
         }
         Ok(guarded)

@@ -27,6 +27,7 @@ mod rotations;
 mod scope;
 mod sets;
 mod standing;
+mod svid_values;
 mod swarms;
 mod tokens;
 mod updates;

@@ -16,10 +16,10 @@ use crate::support::entry;
 
 const EDITOR: &str = "spiffe://example.org/editor";
 const SHARED: &str = "/spire/agent/shared/1";
-const OWN: &str = "/spire/agent/own/1";
+pub(super) const OWN: &str = "/spire/agent/own/1";
 
 /// The department `ads` owns one host, and shares another on which it must use the selector `ads`.
-fn world() -> World {
+pub(super) fn world() -> World {
     let mut world = World::new();
     let mut ads = department("ads", "/ads", "");
     ads.limits.max_entries = 100;
@@ -40,7 +40,7 @@ fn world() -> World {
 }
 
 /// The rule that the last item breaks.
-fn as_editor(world: &mut World, command: Command) -> Option<Rule> {
+pub(super) fn as_editor(world: &mut World, command: Command) -> Option<Rule> {
     let principal = Principal {
         spiffe_id: EDITOR.into(),
         ..Principal::default()
@@ -54,12 +54,16 @@ fn as_editor(world: &mut World, command: Command) -> Option<Rule> {
         actor: Some(actor),
         ..Proposal::new(None, command)
     };
-    let last = world.propose(&proposal).entries.pop().unwrap();
+    let mut outcome = world.propose(&proposal);
+    if let Some(breach) = outcome.breach {
+        return Some(breach.rule());
+    }
+    let last = outcome.entries.pop().unwrap();
     assert!(matches!(last.refusal(), Refusal::None | Refusal::Breach));
     last.breach.map(|breach| breach.rule())
 }
 
-fn create(entries: &[Entry]) -> Command {
+pub(super) fn create(entries: &[Entry]) -> Command {
     Command::CreateEntries(CreateEntries {
         entries: entries.to_vec(),
     })

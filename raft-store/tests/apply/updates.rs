@@ -50,6 +50,7 @@ fn other() -> Entry {
         jwt_svid_include_jti: true,
         wit_svid_ttl: 77,
         position: Some(999.into()),
+        svid_values: super::svid_values::values(&["other=1"], &[], &[]).into(),
     }
 }
 
@@ -95,7 +96,7 @@ fn update_every_field_keeps_id_sequence_and_creation_time() {
 #[test]
 fn update_single_field_changes_only_it() {
     type Field = (fn(&mut EntryFields), fn(&mut Entry, Entry));
-    let fields: [Field; 14] = [
+    let fields: [Field; 15] = [
         (
             |f| f.wit_svid_ttl = true,
             |e, o| e.wit_svid_ttl = o.wit_svid_ttl,
@@ -127,6 +128,10 @@ fn update_single_field_changes_only_it() {
         (|f| f.dns_names = true, |e, o| e.dns_names = o.dns_names),
         (|f| f.store_svid = true, |e, o| e.store_svid = o.store_svid),
         (|f| f.hint = true, |e, o| e.hint = o.hint),
+        (
+            |f| f.svid_values = true,
+            |e, o| e.svid_values = o.svid_values,
+        ),
         (
             |f| f.additional_attributes = true,
             |e, o| {

@@ -18,6 +18,7 @@ use chancery_identity::jws::{self, Unverified};
 use chancery_identity::jwt_svid::{self, JwtAlgorithm};
 use chancery_identity::key::{KeyError, PublicKey, SignatureAlgorithm};
 use chancery_identity::selector::{Selector, SelectorSet};
+use chancery_identity::svid_values::{Claim, IpRange, SubjectField, parse_addresses};
 use chancery_identity::{access_token, dns, swarm, wag, wit_svid, wpt, x509_svid};
 use chancery_identity::{pem as pem_file, pki};
 
@@ -29,6 +30,7 @@ pub const TARGETS: &[super::Target] = &[
     ("selector", selector),
     ("dns", dns),
     ("entry", entry),
+    ("svid_values", svid_values),
     ("csr", csr),
     ("x509", x509),
     ("x509_tbs", x509_tbs),
@@ -266,6 +268,7 @@ fn profiles() -> [Profile; 6] {
         Profile::Agent,
         Profile::Workload {
             dns_names: vec!["a.example.org".into()],
+            ip_addresses: Vec::new(),
         },
     ]
 }
@@ -458,4 +461,28 @@ pub fn pki_certificate(data: &[u8]) {
     // These signatures are invalid.
     assert!(!leaf.key().verify_pss_sha256(b"message", &[1; 256]));
     assert!(!leaf.key().verify_ecdsa_sha256(b"message", &[1], &[1]));
+}
+
+/// A claim, a subject field or an address: its canonical form reads as the same value, and only a rule allows it.
+pub fn svid_values(data: &[u8]) {
+    let Ok(text) = std::str::from_utf8(data) else {
+        return;
+    };
+    let rules = [text.to_owned()];
+    if let Ok(claim) = Claim::parse(text) {
+        assert!(!claim.is_allowed_by(&[]));
+        assert!(text.contains('*') || text.contains("\\u") || claim.is_allowed_by(&rules));
+        assert_eq!(Claim::parse(&claim.to_string()), Ok(claim));
+    }
+    if let Ok(field) = SubjectField::parse(text) {
+        assert!(text.contains('*') || field.is_allowed_by(&rules));
+        assert_eq!(SubjectField::parse(&field.to_string()), Ok(field));
+    }
+    if let Ok(range) = IpRange::parse(text) {
+        assert!(range.is_allowed_by(&rules));
+        assert_eq!(IpRange::parse(&range.to_string()), Ok(range));
+    }
+    if let Ok(addresses) = parse_addresses(&rules) {
+        assert!(IpRange::parse(&addresses[0].to_string()).is_ok());
+    }
 }

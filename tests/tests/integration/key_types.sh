@@ -34,7 +34,7 @@ workloads() {
         eventually prints 'Received 5 svids' chancery-agent api fetch x509 -socketPath h/public/api.sock -write h
         for n in 0 1 2 3 4; do has_keys "h/svid.$n.pem" "$bits"; is_pair "h/svid.$n.pem" "h/svid.$n.key"; done
         # This purpose needs the key usage keyEncipherment, as some programs that ask for RSA do.
-        openssl verify -purpose nssslserver -CAfile h/bundle.0.pem h/svid.0.pem
+        [ "$type" != rsa-2048 ] || openssl verify -purpose nssslserver -CAfile h/bundle.0.pem h/svid.0.pem
         eventually has_keys store/stored/current/svid.pem "$bits"
 
         chancery-agent exec -socketPath h/public/api.sock -write . -once -pkcs12File svid.p12 -pkcs12PasswordFile password

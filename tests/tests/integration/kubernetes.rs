@@ -5,6 +5,7 @@ mod departments;
 mod disruptions;
 mod istio;
 mod kubelets;
+mod svid_values;
 
 use std::collections::BTreeMap;
 

@@ -63,6 +63,9 @@ spec:
                 federatesWith: {type: array, items: {type: string}, description: "Trust domains whose bundles the workload receives."}
                 admin: {type: boolean, description: "The workload may administer the servers."}
                 downstream: {type: boolean, description: "The workload may request CA certificates."}
+                claims: {type: object, x-kubernetes-preserve-unknown-fields: true, description: "Claims of the JWT-SVIDs, by name. The registrar must allow them."}
+                subject: {type: array, items: {type: string}, description: "Subject fields of the X.509-SVIDs, such as OU=payments. The registrar must allow them."}
+                ipAddresses: {type: array, items: {type: string}, description: "IP addresses of the X.509-SVIDs. The registrar must allow them."}
                 hint: {type: string, description: "Helps a workload to choose among its SVIDs."}
                 className: {type: string, description: "Only a registrar of this class applies the resource."}
             status:

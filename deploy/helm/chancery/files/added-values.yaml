@@ -138,8 +138,21 @@
       architectures: {server: [], agent: []}
     externalAddress: ''
     department: {existingSecret: '', prefix: '', isolated: false}
+    istio:
+      enabled: false
+      namespace: istio-system
+      revisions: []
+      clusterID: Kubernetes
+      nodeProxies: []
+      createRules: true
+      maxTTL: 1h
+      publish: true
+      namespaceSelector: ''
+      extraRoots: ''
+      service: {type: ClusterIP, port: 443, annotations: {}}
+      from: []
     server: {enabled: true}
-    registrar: {privilegedIDs: []}
+    registrar: {privilegedIDs: [], allowedClaims: [], allowedSubjectFields: [], allowedIPRanges: []}
     agent: {servers: [], trustBundle: ''}
     monitoring:
       tlsConfig: {server: {}, agent: {}}

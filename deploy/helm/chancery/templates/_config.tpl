@@ -127,6 +127,15 @@ kubernetes:
       {{- with .Values.registrar.privilegedIDs }}
       privileged_ids: {{ toJson . }}
       {{- end }}
+      {{- with .Values.registrar.allowedClaims }}
+      allowed_claims: {{ toJson . }}
+      {{- end }}
+      {{- with .Values.registrar.allowedSubjectFields }}
+      allowed_subject_fields: {{ toJson . }}
+      {{- end }}
+      {{- with .Values.registrar.allowedIPRanges }}
+      allowed_ip_ranges: {{ toJson . }}
+      {{- end }}
       watch_classless: {{ .Values.registrar.watchClassless }}
       {{- if .Values.registrar.enforceDepartments }}
       enforce_departments: true
@@ -140,6 +149,7 @@ kubernetes:
     - {{ toJson . | replace "$" "$$" }}
     {{- end }}
   {{- end }}
+{{ include "chancery.istioConfig" . }}
 {{- with .Values.oidc }}
 {{- if .enabled }}
 {{- with .issuer }}
@@ -173,6 +183,9 @@ oidc: {{ include "chancery.port" $settings.oidc.address }}
 {{- end }}
 {{- if .Values.federation.enabled }}
 federation: {{ include "chancery.port" $settings.federation.bundle_endpoint.address }}
+{{- end }}
+{{- if .Values.istio.enabled }}
+istio: {{ include "chancery.port" $settings.istio.address }}
 {{- end }}
 {{- if .Values.admin.enabled }}
 admin: 8081
@@ -240,6 +253,9 @@ workload_attestor:
 {{- end }}
 {{- if dig "kubernetes" "bundle_config_maps" nil $config | kindIs "slice" }}
 {{- printf $replaced "kubernetes.bundle_config_maps" "extraBundleConfigMaps" }}
+{{- end }}
+{{- if and .Values.istio.enabled .Values.istio.extraRoots }}
+WARNING: the mesh still trusts the CA in istio.extraRoots. Remove that value when the mesh has moved.
 {{- end }}
 {{- if and .Values.backup.existingSecret (not .Values.backup.store) }}
 WARNING: full backups stay on the servers' volumes. To survive the loss of all volumes, set backup.store.

@@ -42,7 +42,8 @@ impl Claims {
             ("sub", self.subject.as_str().into()),
         ];
         let all = required.into_iter().chain(optional);
-        all.map(|(name, value)| (name.to_owned(), value)).collect()
+        let all = all.map(|(name, value)| (name.to_owned(), value));
+        all.chain(self.fixed.clone()).collect()
     }
 }
 

@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
+use serde_json::{Map, Value};
 
 use super::{Claims, Header, JwtAlgorithm, TOKEN_BYTES_MAX};
 
@@ -125,8 +126,20 @@ pub fn check_signing_input(
         .ok_or(JwtViolation::Header)?;
     // base64url has no dots, so a token with another part is refused here.
     let body = decode(body, JwtViolation::Claims)?;
-    let body = serde_json::from_slice(&body).map_err(|_| JwtViolation::Claims)?;
-    check_body(&body, expected)
+    let body = match expected.claims.fixed.is_empty() {
+        true => serde_json::from_slice(&body).ok(),
+        false => without_fixed(&body, &expected.claims.fixed),
+    };
+    check_body(&body.ok_or(JwtViolation::Claims)?, expected)
+}
+
+/// The other claims, if the body has each of the fixed ones.
+fn without_fixed<'a>(body: &[u8], fixed: &Map<String, Value>) -> Option<Body<'a>> {
+    let mut object: Map<String, Value> = serde_json::from_slice(body).ok()?;
+    for (name, value) in fixed {
+        object.remove(name).filter(|found| found == value)?;
+    }
+    Body::deserialize(Value::Object(object)).ok()
 }
 
 fn decode(part: &str, wrong: JwtViolation) -> Result<Vec<u8>, JwtViolation> {

@@ -14,6 +14,7 @@ mod validate;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
+use serde_json::{Map, Value};
 
 pub use algorithm::JwtAlgorithm;
 pub use composed::{check_composed_input, composed_signing_input};
@@ -21,6 +22,7 @@ pub use judge::{Expected, JwtViolation, check_signing_input, judge};
 pub use validate::{LEEWAY_SECONDS, TOKEN_BYTES_MAX, ValidateError, Validated, validate};
 
 use crate::id::SpiffeId;
+use crate::svid_values::Claim;
 
 /// Audiences in one token at most.
 pub const AUDIENCES_MAX: usize = 256;
@@ -49,6 +51,8 @@ pub struct Claims {
     expires_at: i64,
     issuer: Option<String>,
     jwt_id: Option<String>,
+    /// Those of the entry. None has the name of another field.
+    fixed: Map<String, Value>,
 }
 
 impl Claims {
@@ -80,6 +84,7 @@ impl Claims {
             expires_at,
             issuer: None,
             jwt_id: None,
+            fixed: Map::new(),
         })
     }
 
@@ -95,6 +100,13 @@ impl Claims {
     #[must_use]
     pub fn with_jwt_id(mut self, random: Option<[u8; 16]>) -> Self {
         self.jwt_id = random.map(|bytes| URL_SAFE_NO_PAD.encode(bytes));
+        self
+    }
+
+    /// Adds the fixed claims of an entry.
+    #[must_use]
+    pub fn with_fixed(mut self, claims: Vec<Claim>) -> Self {
+        self.fixed = claims.into_iter().map(Claim::into_pair).collect();
         self
     }
 
@@ -180,6 +192,8 @@ struct ClaimsForm<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     jti: Option<&'a str>,
     sub: &'a str,
+    #[serde(flatten)]
+    fixed: &'a Map<String, Value>,
 }
 
 /// The bytes to sign: header and claims in base64url, joined by a dot (RFC 7515 §5.1).
@@ -192,6 +206,7 @@ pub fn signing_input(header: &Header, claims: &Claims) -> String {
         iss: claims.issuer.as_deref(),
         jti: claims.jwt_id.as_deref(),
         sub: claims.subject.as_str(),
+        fixed: &claims.fixed,
     };
     [header.as_str(), &encode_part(&claims)].join(".")
 }

@@ -77,17 +77,18 @@ impl Constraints {
                 })
             })
         };
-        let address = |address: &IpAddr| {
-            judge(
-                &self.permitted.addresses,
-                &self.excluded.addresses,
-                |c, excluding| is_in_network(address, c, excluding),
-            )
-        };
         names.dns_names.iter().all(dns)
             && uri_hosts.into_iter().all(uri)
             && names.emails.iter().all(email)
-            && names.addresses.iter().all(address)
+            && names.addresses.iter().all(|ip| self.allow_address(ip))
+    }
+
+    pub(super) fn allow_address(&self, address: &IpAddr) -> bool {
+        judge(
+            &self.permitted.addresses,
+            &self.excluded.addresses,
+            |c, excluding| is_in_network(address, c, excluding),
+        )
     }
 }
 

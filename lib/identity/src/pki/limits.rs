@@ -3,6 +3,7 @@
 //! Verifiers read some constraints differently. A test compares these rules with OpenSSL 3, Go and Java.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use super::certificate::Certificate;
 use super::constraints::{Constraints, covers_wildcard, is_below, judge};
@@ -122,6 +123,12 @@ impl ChainLimits {
                 )
             })
             .max_by_key(|objection| objection.verifiers.len())
+    }
+
+    /// Whether an SVID can have this IP address.
+    #[must_use]
+    pub fn allows_address(&self, address: &IpAddr) -> bool {
+        self.constrained().all(|(_, c)| c.allow_address(address))
     }
 
     /// Why verifiers refuse every SVID of this trust domain with this subject (DER), as a TLS client or server.

@@ -151,35 +151,53 @@ fn extensions_of(tbs_der: &[u8]) -> Result<Reader<'_>, DerError> {
     fields.nested(tag::constructed(3))?.nested(tag::SEQUENCE)
 }
 
-/// `Extensions` with those of `list` that are not replaced, the names, and the plugin's.
+/// `Extensions` with those of `list` that are not replaced, the names, and the plugin's. Plugins have no attribute for
+/// IP addresses, so those stay.
 fn with_extensions(
     mut list: Reader<'_>,
     id: &SpiffeId,
     additions: &Additions,
 ) -> Result<Vec<u8>, DerError> {
-    let mut written = Vec::new();
+    let (mut written, mut addresses) = (Vec::new(), Vec::new());
     while !list.is_empty() {
         let extension = list.value(tag::SEQUENCE)?;
-        let id = Reader::new(extension.contents).contents(tag::OID)?;
-        if id != oid::SUBJECT_ALT_NAME && !additions.has(id) {
+        let mut fields = Reader::new(extension.contents);
+        let id = fields.contents(tag::OID)?;
+        if id == oid::SUBJECT_ALT_NAME {
+            addresses = ip_addresses(fields)?;
+        } else if !additions.has(id) {
             written.extend_from_slice(extension.raw);
         }
     }
     if !additions.has(oid::SUBJECT_ALT_NAME) {
-        written.extend(names(id, &additions.dns_names).to_der());
+        written.extend(names(id, &additions.dns_names, &addresses).to_der());
     }
     written.extend(additions.extensions.iter().flat_map(ExtraExtension::to_der));
     Ok(encode(tag::SEQUENCE, &[&written]))
 }
 
-fn names(id: &SpiffeId, dns_names: &[String]) -> ExtraExtension {
+/// The encoded IP addresses of a subject alternative name, from the fields after its identifier.
+fn ip_addresses(mut fields: Reader<'_>) -> Result<Vec<u8>, DerError> {
+    fields.boolean_default_false()?;
+    let mut names = fields.nested(tag::OCTET_STRING)?.nested(tag::SEQUENCE)?;
+    let mut addresses = Vec::new();
+    while !names.is_empty() {
+        let name = names.any()?;
+        if name.tag == tag::primitive(7) {
+            addresses.extend_from_slice(name.raw);
+        }
+    }
+    Ok(addresses)
+}
+
+fn names(id: &SpiffeId, dns_names: &[String], addresses: &[u8]) -> ExtraExtension {
     let dns = |name: &String| encode(tag::primitive(2), &[name.as_bytes()]);
     let dns: Vec<u8> = dns_names.iter().flat_map(dns).collect();
     let uri = encode(tag::primitive(6), &[id.as_str().as_bytes()]);
     ExtraExtension {
         id: Oid(oid::SUBJECT_ALT_NAME.to_vec()),
         critical: false,
-        value: encode(tag::SEQUENCE, &[&dns, &uri]),
+        value: encode(tag::SEQUENCE, &[&dns, addresses, &uri]),
     }
 }
 

@@ -1,9 +1,11 @@
 //! The kinds of certificate that Chancery issues, and the expected contents of each.
 
+use std::net::IpAddr;
+
 use super::{IssuerFacts, Serial};
 use crate::certificate::KeyUsage;
 use crate::id::SpiffeId;
-use crate::key::PublicKey;
+use crate::key::{KeyKind, PublicKey};
 
 /// A kind of certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,10 +22,12 @@ pub enum Profile {
     Server,
     /// An agent's X.509-SVID.
     Agent,
-    /// A workload's X.509-SVID, with the DNS names of its entry in the same order.
+    /// A workload's X.509-SVID, with the DNS names and IP addresses of its entry in the same order.
     Workload {
         /// Checked with [`crate::dns::validate`].
         dns_names: Vec<String>,
+        /// Checked with [`crate::svid_values::parse_addresses`].
+        ip_addresses: Vec<IpAddr>,
     },
 }
 
@@ -41,7 +45,16 @@ impl Profile {
     #[must_use]
     pub fn dns_names(&self) -> &[String] {
         match self {
-            Profile::Workload { dns_names } => dns_names,
+            Profile::Workload { dns_names, .. } => dns_names,
+            _ => &[],
+        }
+    }
+
+    /// The IP addresses that the certificate must contain.
+    #[must_use]
+    pub fn ip_addresses(&self) -> &[IpAddr] {
+        match self {
+            Profile::Workload { ip_addresses, .. } => ip_addresses,
             _ => &[],
         }
     }
@@ -50,14 +63,22 @@ impl Profile {
         matches!(self, Profile::Intermediate).then_some(0)
     }
 
-    pub(super) fn key_usage(&self) -> KeyUsage {
+    /// A leaf has what its key can do: RFC 3279 §2.3.1 for RSA, RFC 8813 §3 for EC, RFC 9295 §3 for Ed25519.
+    pub(super) fn key_usage(&self, key: &PublicKey) -> KeyUsage {
         KeyUsage(match self {
             Profile::SelfSignedCa | Profile::DownstreamCa => {
                 KeyUsage::KEY_CERT_SIGN | KeyUsage::CRL_SIGN
             }
             Profile::Intermediate => KeyUsage::KEY_CERT_SIGN,
             Profile::Server | Profile::Agent | Profile::Workload { .. } => {
-                KeyUsage::DIGITAL_SIGNATURE | KeyUsage::KEY_ENCIPHERMENT | KeyUsage::KEY_AGREEMENT
+                KeyUsage::DIGITAL_SIGNATURE
+                    | match key.kind() {
+                        KeyKind::Rsa { .. } => KeyUsage::KEY_ENCIPHERMENT,
+                        KeyKind::EcP256 | KeyKind::EcP384 | KeyKind::EcP521 => {
+                            KeyUsage::KEY_AGREEMENT
+                        }
+                        KeyKind::Ed25519 => 0,
+                    }
             }
         })
     }

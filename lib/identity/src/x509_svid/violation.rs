@@ -110,7 +110,7 @@ pub enum ProfileViolation {
     /// A DNS name is not valid.
     #[error("DNS SAN is not a valid name")]
     DnsNameInvalid,
-    /// There is a name other than URI and DNS names.
+    /// The names other than URI and DNS names are not the expected IP addresses.
     #[error("unexpected type of SAN")]
     OtherName,
     /// The ID is not of the kind that the profile requires.

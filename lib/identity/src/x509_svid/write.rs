@@ -4,6 +4,8 @@
 //! same structure, so this module writes it directly. The result is checked like any other
 //! certificate.
 
+use std::net::IpAddr;
+
 use super::{IssuerFacts, Profile, Serial};
 use crate::certificate::{KeyUsage, oid, time_contents};
 use crate::der::{ReverseWriter, tag};
@@ -86,12 +88,19 @@ fn extensions(list: &mut ReverseWriter, leaf: &Leaf<'_>, issuer: &IssuerFacts) {
         });
     });
     extension(list, oid::KEY_USAGE, true, |value| {
-        value.value(tag::BIT_STRING, &named_bits(leaf.profile.key_usage()));
+        let usage = leaf.profile.key_usage(leaf.public_key);
+        value.value(tag::BIT_STRING, &named_bits(usage));
     });
     // Not critical, because the subject is never empty (RFC 5280 §4.2.1.6).
     extension(list, oid::SUBJECT_ALT_NAME, false, |value| {
         value.wrap(tag::SEQUENCE, |names| {
             names.value(tag::primitive(6), leaf.id.as_str().as_bytes());
+            for address in leaf.profile.ip_addresses().iter().rev() {
+                match address {
+                    IpAddr::V4(address) => names.value(tag::primitive(7), &address.octets()),
+                    IpAddr::V6(address) => names.value(tag::primitive(7), &address.octets()),
+                }
+            }
             for name in leaf.profile.dns_names().iter().rev() {
                 names.value(tag::primitive(2), name.as_bytes());
             }

@@ -35,6 +35,11 @@ pub(super) fn department(root: &str, department: Department) -> Named {
         "enrolled_entries": department.enrolled,
         "revision": department.revision,
     });
+    if let Some(allowance) = &department.policy().allowance {
+        value["allowed_claims"] = json!(allowance.claims);
+        value["allowed_subject_fields"] = json!(allowance.subject_fields);
+        value["allowed_ip_ranges"] = json!(allowance.ip_ranges);
+    }
     redact::value(&mut value);
     (department.name, value)
 }

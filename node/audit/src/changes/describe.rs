@@ -36,12 +36,16 @@ pub(crate) struct Described {
 #[derive(Serialize)]
 struct EntryValue {
     admin: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    claims: Vec<String>,
     disable_x509_svid_prefetch: bool,
     dns_names: Vec<String>,
     downstream: bool,
     expires_at: i64,
     federates_with: Vec<String>,
     hint: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ip_addresses: Vec<String>,
     jwt_svid_include_jti: bool,
     jwt_svid_ttl: i32,
     parent_id: String,
@@ -49,6 +53,8 @@ struct EntryValue {
     selectors: Vec<String>,
     spiffe_id: String,
     store_svid: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    subject_fields: Vec<String>,
     wit_svid_ttl: i32,
     x509_svid_ttl: i32,
 }
@@ -153,6 +159,9 @@ impl Describer {
             admin: entry.admin,
             downstream: entry.downstream,
             dns_names: redacted(&entry.dns_names),
+            claims: redacted(&entry.svid_values.claims),
+            subject_fields: redacted(&entry.svid_values.subject),
+            ip_addresses: redacted(&entry.svid_values.ip_addresses),
             federates_with: redacted(&entry.federates_with),
             x509_svid_ttl: entry.x509_svid_ttl,
             jwt_svid_ttl: entry.jwt_svid_ttl,
@@ -552,6 +561,9 @@ fn cluster(cluster: Cluster, has_clock: bool) -> Named {
         .is_some_and(|past| past.returns_allowed)
     {
         value["returns_allowed"] = true.into();
+    }
+    if let Some(sequence) = cluster.hsm_backup_up_to {
+        value["hsm_backup_up_to"] = sequence.into();
     }
     if has_clock {
         value["clock_ms"] = cluster.clock_ms.into();

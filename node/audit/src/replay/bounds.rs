@@ -4,8 +4,8 @@ use chancery_audit_log::redact;
 use chancery_raft_store::Actor;
 use chancery_raft_store::apply::{Bound, Object};
 use chancery_raft_store::model::{
-    AuthorityKind, Binding, Department, EndpointProfile, Entry, FederationRelationship, Limits,
-    Policy, Role, Swarm, SwarmUsers,
+    Allowance, AuthorityKind, Binding, Department, EndpointProfile, Entry, FederationRelationship,
+    Limits, Policy, Role, SvidValues, Swarm, SwarmUsers,
 };
 
 use super::ChangeEvent;
@@ -115,6 +115,12 @@ impl ChangeEvent {
             admin: self.after["admin"] == true,
             downstream: self.after["downstream"] == true,
             dns_names: self.list("dns_names").into(),
+            svid_values: SvidValues {
+                claims: self.list("claims"),
+                subject: self.list("subject_fields"),
+                ip_addresses: self.list("ip_addresses"),
+            }
+            .into(),
             federates_with: self.list("federates_with").into(),
             expires_at: self.number("expires_at"),
             x509_svid_ttl: self.small("x509_svid_ttl"),
@@ -132,6 +138,11 @@ impl ChangeEvent {
             allows_downstream: self.after["allows_downstream"] == true,
             any_process: self.after["any_process"] == true,
             allowed_namespaces: self.list("allowed_namespaces"),
+            allowance: Some(Allowance {
+                claims: self.list("allowed_claims"),
+                subject_fields: self.list("allowed_subject_fields"),
+                ip_ranges: self.list("allowed_ip_ranges"),
+            }),
             ..Policy::default()
         };
         let limits = Limits {

@@ -14,6 +14,7 @@ use chancery_hsm::{BackendKind, SignerError};
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
+use chancery_identity::svid_values::{parse_addresses, parse_subject};
 use chancery_identity::x509_svid::Profile;
 use chancery_raft_store::command::Breach;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Entry, IssuanceMode};
@@ -27,7 +28,7 @@ pub use self::tokens::{SignedToken, WagRequest};
 use super::ca_keys::{CaKeys, chain_of, key_ref};
 use super::intermediate::NotCertified;
 use super::own_bundle::OwnBundle;
-use super::server_svid::ServerSvid;
+use super::server_svid::{ServerSvid, generate_key};
 use super::signing_ca::SigningCa;
 use crate::composer::Composers;
 use crate::issue::{
@@ -38,7 +39,7 @@ use crate::issue::{
 const FAILURE_REPORTED_FOR: Duration = Duration::from_secs(15);
 
 /// Default lifetimes in seconds, for entries and requests without their own, and settings of
-/// tokens.
+/// tokens and subjects.
 #[derive(Clone, Debug)]
 pub struct Lifetimes {
     /// Agents' SVIDs.
@@ -59,6 +60,8 @@ pub struct Lifetimes {
     pub wit_issuer: Option<String>,
     /// The kinds of credentials that this server issues.
     pub kinds: Vec<AuthorityKind>,
+    /// An X.509-SVID without a common name has its SPIFFE ID in the subject.
+    pub unique_subjects: bool,
 }
 
 /// When a credential is issued, and for how long. Its authority's expiry may shorten that.
@@ -341,12 +344,20 @@ impl Issuer {
             .filter(|name| ca.forbids(name).is_none())
             .cloned()
             .collect();
+        let values = &entry.svid_values;
+        let fields = parse_subject(&values.subject).map_err(IssueFailed::Invalid)?;
+        let mut ip_addresses =
+            parse_addresses(&values.ip_addresses).map_err(IssueFailed::Invalid)?;
+        ip_addresses.retain(|address| ca.authority.limits().allows_address(address));
         let now = self.now();
         let request = CertificateRequest {
-            profile: Profile::Workload { dns_names },
+            profile: Profile::Workload {
+                dns_names,
+                ip_addresses,
+            },
             id: &id,
             public_key: key,
-            subject: Subject::of_svids(),
+            subject: Subject::of_entry(fields),
             ttl_seconds: ttl_seconds.min(ends_by.saturating_sub(now)),
         };
         self.sign_certificate_at(&ca, request, now).await
@@ -365,10 +376,14 @@ impl Issuer {
     async fn sign_certificate_at(
         &self,
         ca: &SigningCa,
-        request: CertificateRequest<'_>,
+        mut request: CertificateRequest<'_>,
         now: i64,
     ) -> Result<X509Svid, IssueFailed> {
         let watch = Stopwatch::start();
+        if !request.profile.is_ca() && self.inner.lifetimes.load().unique_subjects {
+            let dns_names = request.profile.dns_names();
+            request.subject.make_unique(request.id, dns_names);
+        }
         let kind = if request.profile.is_ca() {
             "x509_ca"
         } else {
@@ -402,20 +417,36 @@ impl Issuer {
 
     /// Signs the X.509-SVID that an administrator requested.
     pub(crate) async fn mint_x509(&self, mint: Mint<'_>) -> Result<X509Svid, IssueFailed> {
+        self.mint_x509_by(None, mint).await
+    }
+
+    /// The same, by default with the CA that signs other SVIDs.
+    pub(super) async fn mint_x509_by(
+        &self,
+        ca: Option<SigningCa>,
+        mint: Mint<'_>,
+    ) -> Result<X509Svid, IssueFailed> {
         let ttl = ttl_or_default(mint.ttl, self.inner.lifetimes.load().x509);
         let ttl_seconds = self.confine(mint.id.path(), &mint.dns_names, ttl)?;
-        let ca = self.svid_ca().await?;
+        let ca = match ca {
+            Some(ca) => ca,
+            None => self.svid_ca().await?,
+        };
         if let Some(why) = mint.dns_names.iter().find_map(|name| ca.forbids(name)) {
             return Err(IssueFailed::Chain(why.to_string()));
         }
-        let subject = if mint.subject.is_empty() {
+        let mut subject = if mint.subject.is_empty() {
             Subject::of_svids()
         } else {
             mint.subject
         };
+        // As in SPIRE, the first DNS name replaces the request's common name.
+        subject.common_name.take_if(|_| !mint.dns_names.is_empty());
+        self.confine_subject(&subject)?;
         let request = CertificateRequest {
             profile: Profile::Workload {
                 dns_names: mint.dns_names,
+                ip_addresses: Vec::new(),
             },
             id: mint.id,
             public_key: mint.public_key,
@@ -474,11 +505,7 @@ impl Issuer {
         &self,
         ca: &SigningCa,
     ) -> Result<(X509Svid, Zeroizing<Vec<u8>>), IssueFailed> {
-        let bad = |e: &dyn std::fmt::Display| IssueFailed::Invalid(format!("server key: {e}"));
-        let pair =
-            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| bad(&e))?;
-        let spki = rcgen::PublicKeyData::subject_public_key_info(&pair);
-        let key = PublicKey::from_spki_der(&spki).map_err(|e| bad(&e))?;
+        let (key, private_key) = generate_key()?;
         let request = CertificateRequest {
             profile: Profile::Server,
             id: &SpiffeId::server(&self.inner.trust_domain),
@@ -487,7 +514,7 @@ impl Issuer {
             ttl_seconds: self.inner.lifetimes.load().server,
         };
         let svid = self.sign_certificate(ca, request).await?;
-        Ok((svid, Zeroizing::new(pair.serialize_der())))
+        Ok((svid, private_key))
     }
 
     /// Signs the X.509-SVID of an identity of a swarm.
@@ -500,6 +527,7 @@ impl Issuer {
         let request = CertificateRequest {
             profile: Profile::Workload {
                 dns_names: Vec::new(),
+                ip_addresses: Vec::new(),
             },
             id,
             public_key: key,

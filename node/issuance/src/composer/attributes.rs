@@ -3,7 +3,7 @@
 use chancery_identity::x509_svid::{Additions, ExtraExtension, Oid};
 use chancery_plugin::sdk::server::credential_composer as api;
 
-use crate::issue::Subject;
+use crate::issue::{Subject, USER_ID};
 
 /// What a plugin chose for a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +67,12 @@ pub fn read_svid(answer: &api::X509svidAttributes) -> Result<Composition, String
 
 fn name(subject: &Subject) -> api::DistinguishedName {
     let subject = subject.clone();
+    let user_id = subject
+        .user_id
+        .map(|string_value| api::AttributeTypeAndValue {
+            oid: USER_ID.to_owned(),
+            string_value,
+        });
     api::DistinguishedName {
         country: subject.country,
         organization: subject.organization,
@@ -77,7 +83,7 @@ fn name(subject: &Subject) -> api::DistinguishedName {
         postal_code: subject.postal_code,
         serial_number: subject.serial_number.unwrap_or_default(),
         common_name: subject.common_name.unwrap_or_default(),
-        extra_names: Vec::new(),
+        extra_names: Vec::from_iter(user_id),
     }
 }
 
@@ -95,6 +101,8 @@ fn read_name(name: Option<&api::DistinguishedName>) -> Result<Subject, String> {
         postal_code: name.postal_code,
         common_name: Some(name.common_name).filter(|text| !text.is_empty()),
         serial_number: Some(name.serial_number).filter(|text| !text.is_empty()),
+        user_id: None,
+        separates_values: false,
         extra_names: extra.collect::<Result<_, String>>()?,
     })
 }

@@ -9,6 +9,7 @@ use chancery_identity::jwt_svid::{
     composed_signing_input, judge, signing_input,
 };
 use chancery_identity::key::PublicKey;
+use chancery_identity::svid_values::Claim;
 
 use super::draw::Moment;
 use super::error::IssueError;
@@ -82,6 +83,8 @@ pub struct JwtRequest<'a> {
     pub issuer: Option<String>,
     /// Random bits for the `jti` claim, if it is to have one.
     pub jwt_id: Option<[u8; 16]>,
+    /// The fixed claims of its entry.
+    pub fixed: Vec<Claim>,
 }
 
 /// Contents of a prepared token.
@@ -149,6 +152,7 @@ pub fn prepare_jwt(
     )
     .map_err(IssueError::Claims)?
     .with_issuer(request.issuer)
+    .with_fixed(request.fixed)
     .with_jwt_id(request.jwt_id.map(as_uuid));
     let message = signing_input(&authority.header, &claims);
     let draft = JwtDraft {

@@ -30,6 +30,7 @@ pub use jwt::{IssuedJwt, JwtAuthority, JwtDraft, JwtRequest, prepare_jwt};
 pub use prepare::{MEMORY_CHECK_INTERVAL, Prepared, Signable, SigningKey};
 pub use request::{RequestDraft, prepare_request};
 pub use subject::Subject;
+pub(crate) use subject::USER_ID;
 pub use token::{IssuedToken, TokenAuthority, TokenDraft};
 pub use validity::{BACKDATE_SECONDS, Validity};
 pub use x509::{

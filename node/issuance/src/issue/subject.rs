@@ -1,7 +1,7 @@
 //! Subject names.
 //!
-//! No SPIFFE verifier reads the subject. It is written as SPIRE writes it, for people and tools
-//! that show it: the attributes that Go's `pkix.Name` knows, in Go's order, as PrintableString if
+//! No SPIFFE verifier reads the subject, but Kafka and others name their users by it. It is written as SPIRE
+//! writes it: the attributes that Go's `pkix.Name` knows, in Go's order, as PrintableString if
 //! the characters allow it and as UTF8String otherwise.
 //!
 //! Names may come from administrators' requests. So every part has a limit, and values that are not
@@ -10,6 +10,9 @@
 use std::fmt;
 use std::sync::LazyLock;
 
+use aws_lc_rs::digest::{SHA256, digest};
+use chancery_identity::id::SpiffeId;
+use chancery_identity::svid_values::{COMMON_NAME_CHARS_MAX, SubjectField, SubjectKind};
 use chancery_identity::x509_svid::Oid;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::X509Name;
@@ -20,6 +23,12 @@ use super::error::IssueError;
 const VALUE_BYTES_MAX: usize = 1024;
 /// Most values of a subject.
 const VALUES_MAX: usize = 64;
+/// The attribute `UID` (RFC 4519 §2.39), as text and encoded. OpenSSL and Java print its name, and no verifier takes
+/// it for a host name.
+pub(crate) const USER_ID: &str = "0.9.2342.19200300.100.1.1";
+const USER_ID_OID: [u8; 10] = [0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 0x01, 0x01];
+/// RFC 1274 §9.3.1.
+const USER_ID_BYTES_MAX: usize = 256;
 
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
@@ -49,6 +58,10 @@ pub struct Subject {
     pub common_name: Option<String>,
     /// The attribute serialNumber, not the certificate's serial number.
     pub serial_number: Option<String>,
+    /// `UID`. It is never read from a request.
+    pub user_id: Option<String>,
+    /// Each value is encoded in its own SET, because pkilint refuses a SET that repeats a type.
+    pub separates_values: bool,
     /// Attributes from a CredentialComposer plugin. They come last, and replace those above that
     /// have the same type. They are encoded, but neither read nor displayed.
     pub extra_names: Vec<(Oid, String)>,
@@ -79,6 +92,60 @@ impl Subject {
             organization: vec!["SPIRE".into()],
             ..Subject::default()
         }
+    }
+
+    /// The subject of an SVID with the fields of its entry. They replace the default's of the same type.
+    #[must_use]
+    pub fn of_entry(fields: Vec<SubjectField>) -> Self {
+        let mut own = Subject::default();
+        for SubjectField { kind, value } in fields {
+            match kind {
+                SubjectKind::Country => own.country.push(value),
+                SubjectKind::State => own.state.push(value),
+                SubjectKind::Locality => own.locality.push(value),
+                SubjectKind::Organization => own.organization.push(value),
+                SubjectKind::OrganizationalUnit => own.organizational_unit.push(value),
+                SubjectKind::CommonName => own.common_name = Some(value),
+            }
+        }
+        let default = Subject::of_svids();
+        if own.country.is_empty() {
+            own.country = default.country;
+        }
+        if own.organization.is_empty() {
+            own.organization = default.organization;
+        }
+        own.separates_values = own.organization.len() > 1 || own.organizational_unit.len() > 1;
+        own
+    }
+
+    /// Adds the SPIFFE ID as `UID`, unless the SVID has a common name or a DNS name that can be one.
+    pub fn make_unique(&mut self, id: &SpiffeId, dns_names: &[String]) {
+        let fits = |name: &String| name.len() <= COMMON_NAME_CHARS_MAX;
+        if self.common_name.is_some() || dns_names.first().is_some_and(fits) {
+            return;
+        }
+        let id = id.as_str();
+        self.user_id = Some(match id.len() {
+            ..=USER_ID_BYTES_MAX => id.to_owned(),
+            _ => format!("sha256:{}", hex::encode(digest(&SHA256, id.as_bytes()))),
+        });
+    }
+
+    /// Its fields as `TYPE=VALUE`, without those of [`Self::of_svids`].
+    #[must_use]
+    pub fn chosen_fields(&self) -> Vec<String> {
+        let fields = |subject: &Subject| {
+            let mut all = Vec::new();
+            for (Kind(_, label), values) in subject.attributes() {
+                all.extend(values.iter().map(|value| format!("{label}={value}")));
+            }
+            all
+        };
+        let default = fields(&Subject::of_svids());
+        let mut chosen = fields(self);
+        chosen.retain(|field| !default.contains(field));
+        chosen
     }
 
     /// Reads the supported attributes of an encoded name and ignores others and empty values. The
@@ -171,7 +238,7 @@ impl Subject {
         Ok(())
     }
 
-    /// The name as DER. All values of one attribute are in one SET, as in Go.
+    /// The name as DER. By default, all values of one attribute are in one SET, as in Go.
     ///
     /// # Errors
     /// [`IssueError::Subject`] for values that do not fit their type.
@@ -195,8 +262,17 @@ impl Subject {
             let oid = [0x55, 0x04, kind];
             let is_replaced = self.extra_names.iter().any(|(id, _)| id.as_bytes() == oid);
             if !values.is_empty() && !is_replaced {
-                sets.push(attribute_set(&oid, values));
+                let size = if self.separates_values {
+                    1
+                } else {
+                    values.len()
+                };
+                sets.extend(values.chunks(size).map(|set| attribute_set(&oid, set)));
             }
+        }
+        let mut extra_ids = self.extra_names.iter().map(|(id, _)| id.as_bytes());
+        if self.user_id.is_some() && extra_ids.all(|id| id != USER_ID_OID) {
+            sets.push(attribute_set(&USER_ID_OID, self.user_id.as_slice()));
         }
         for (id, value) in &self.extra_names {
             sets.push(attribute_set(id.as_bytes(), std::slice::from_ref(value)));
@@ -209,7 +285,9 @@ impl Subject {
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut separator = "";
-        for (Kind(_, label), values) in self.attributes().into_iter().rev() {
+        let attributes = self.attributes().map(|(kind, values)| (kind.1, values));
+        let user_id = ("UID", self.user_id.as_slice());
+        for (label, values) in attributes.into_iter().chain([user_id]).rev() {
             for value in values {
                 write!(f, "{separator}{label}=")?;
                 let last = value.chars().count().saturating_sub(1);
@@ -284,6 +362,8 @@ mod tests {
             postal_code: list(&["12345"]),
             common_name: Some("name".into()),
             serial_number: Some("7".into()),
+            user_id: None,
+            separates_values: false,
             extra_names: Vec::new(),
         }
     }
@@ -308,6 +388,25 @@ mod tests {
         sorted.organization.sort();
         let der = full().to_name_der().unwrap();
         assert_eq!(Subject::from_name_der(&der).unwrap(), sorted);
+    }
+
+    #[test]
+    fn make_unique_names_the_id_unless_there_is_a_common_name() {
+        let unique = |fields: &[&str], path: &str, dns_name: Option<String>| {
+            let fields = fields.iter().map(|text| SubjectField::parse(text).unwrap());
+            let mut subject = Subject::of_entry(fields.collect());
+            let id = SpiffeId::parse(&format!("spiffe://a.org/{path}")).unwrap();
+            subject.make_unique(&id, dns_name.as_slice());
+            subject.to_string()
+        };
+        let named = "UID=spiffe://a.org/web,O=SPIRE,C=US";
+        assert_eq!(unique(&[], "web", None), named);
+        assert_eq!(unique(&[], "web", Some("x".repeat(65))), named);
+        assert_eq!(unique(&[], "web", Some("x".repeat(64))), "O=SPIRE,C=US");
+        assert_eq!(unique(&["CN=a", "O=b"], "web", None), "CN=a,O=b,C=US");
+        let long = ["a", "b"].map(|end| unique(&[], &("x".repeat(300) + end), None));
+        assert!(long[0].starts_with("UID=sha256:") && long[0] != long[1]);
+        assert_eq!(Oid::parse(USER_ID).unwrap().as_bytes(), USER_ID_OID);
     }
 
     #[test]

@@ -132,11 +132,20 @@ fn params(contents: &Contents<'_>) -> Result<CertificateParams, IssueError> {
             vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign]
         }
         Profile::Intermediate => vec![KeyUsagePurpose::KeyCertSign],
-        Profile::Server | Profile::Agent | Profile::Workload { .. } => vec![
-            KeyUsagePurpose::DigitalSignature,
-            KeyUsagePurpose::KeyEncipherment,
-            KeyUsagePurpose::KeyAgreement,
-        ],
+        Profile::Server | Profile::Agent | Profile::Workload { .. } => {
+            let further = match contents.public_key.kind() {
+                KeyKind::Rsa { .. } => Some(KeyUsagePurpose::KeyEncipherment),
+                KeyKind::EcP256 | KeyKind::EcP384 | KeyKind::EcP521 => {
+                    Some(KeyUsagePurpose::KeyAgreement)
+                }
+                KeyKind::Ed25519 => None,
+            };
+            Vec::from_iter(
+                [KeyUsagePurpose::DigitalSignature]
+                    .into_iter()
+                    .chain(further),
+            )
+        }
     };
     if !profile.is_ca() {
         params.extended_key_usages = vec![
@@ -154,6 +163,8 @@ fn names(contents: &Contents<'_>) -> Result<Vec<SanType>, IssueError> {
     for name in contents.profile.dns_names() {
         names.push(SanType::DnsName(text(name)?));
     }
+    let addresses = contents.profile.ip_addresses().iter();
+    names.extend(addresses.copied().map(SanType::IpAddress));
     names.push(SanType::URI(text(contents.id.as_str())?));
     Ok(names)
 }
@@ -248,6 +259,10 @@ mod tests {
     fn build_leaf_matches_rcgen() {
         let names = |names: &[&str]| Profile::Workload {
             dns_names: names.iter().map(|name| (*name).to_owned()).collect(),
+            ip_addresses: ["10.0.0.1", "fd00::1"][..names.len()]
+                .iter()
+                .map(|address| address.parse().unwrap())
+                .collect(),
         };
         let long = "a".repeat(63);
         let long = [long.as_str(); 4].join(".");

@@ -98,6 +98,7 @@ fn leaf<'a>(profile: Profile, id: &'a SpiffeId, key: &'a PublicKey) -> Certifica
 fn workload(dns_names: &[&str]) -> Profile {
     Profile::Workload {
         dns_names: dns_names.iter().map(|name| (*name).to_owned()).collect(),
+        ip_addresses: Vec::new(),
     }
 }
 
@@ -572,6 +573,7 @@ fn token<'a>(id: &'a SpiffeId, audience: &[&str]) -> JwtRequest<'a> {
         ttl_seconds: 300,
         issuer: None,
         jwt_id: None,
+        fixed: Vec::new(),
     }
 }
 

@@ -142,7 +142,7 @@ pub struct CertificateRequest<'a> {
     pub id: &'a SpiffeId,
     /// The key to certify.
     pub public_key: &'a PublicKey,
-    /// The subject. A workload's common name becomes its first DNS name. A CA certificate without a
+    /// The subject. Without a common name or a `UID`, the first DNS name is the common name. A CA certificate without a
     /// serialNumber attribute gets its serial number there, as in SPIRE, so that no two CAs have
     /// the same name.
     pub subject: Subject,
@@ -308,8 +308,8 @@ fn prepare(
 }
 
 fn final_subject(mut subject: Subject, profile: &Profile, serial: &Serial) -> Subject {
-    if let Some(first) = profile.dns_names().first() {
-        subject.common_name = Some(first.clone());
+    if subject.common_name.is_none() && subject.user_id.is_none() {
+        subject.common_name = profile.dns_names().first().cloned();
     }
     if profile.is_ca() && *profile != Profile::DownstreamCa {
         subject

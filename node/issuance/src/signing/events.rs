@@ -8,7 +8,7 @@ use chancery_raft_store::Actor;
 use chancery_raft_store::model::AuthorityKind;
 use chancery_telemetry::{AUDIT_COPY, AUDIT_TARGET, rfc3339};
 
-use super::{Basis, Credential, Job, Signed};
+use super::{Basis, Credential, Job, ProxyPod, Signed};
 use crate::authority::{SignedToken, X509Svid};
 
 /// Logs the copy of an event.
@@ -20,7 +20,12 @@ macro_rules! copy {
 
 /// One event for each credential. The copies are logged in one write. For the SVIDs of entries, which are by far the
 /// most, the call does not wait for that write: it waits for the audit log.
-pub(super) fn issued(actor: &Actor, job: Option<&Job>, signed: &[Signed]) -> Events {
+pub(super) fn issued(
+    actor: &Actor,
+    job: Option<&Job>,
+    pod: Option<ProxyPod<'_>>,
+    signed: &[Signed],
+) -> Events {
     let mut events = Events::default();
     let add_all = || {
         for one in signed {
@@ -34,6 +39,12 @@ pub(super) fn issued(actor: &Actor, job: Option<&Job>, signed: &[Signed]) -> Eve
                     .optional("token_id", job.token_id.as_ref())
                     .field("selectors", job.selector_texts())
                     .field("claims", &job.claims);
+            }
+            if let Some(pod) = pod {
+                event
+                    .field("address", &actor.address)
+                    .field("node_name", pod.node_name)
+                    .field("pod_uid", pod.uid);
             }
             drop(event);
             match (&one.basis, &one.credential) {

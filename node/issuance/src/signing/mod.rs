@@ -27,7 +27,7 @@ use chancery_raft_store::model::Entry;
 use tonic::Status;
 
 pub use self::job::Job;
-pub use self::release::{Holder, Released};
+pub use self::release::{Holder, ProxyPod, Released};
 use crate::authority::{IssueFailed, Issuer, Mint, SignedToken, Term, WagRequest, X509Svid};
 use crate::issue::Subject;
 use crate::ledger::{Ledger, SigningCall};
@@ -127,7 +127,7 @@ pub struct Description {
 /// What the identities of one call to a swarm have in common.
 #[derive(Debug)]
 pub struct SwarmCall {
-    /// `minted`, `renewed` or `exchanged`.
+    /// `minted`, `renewed`, `extended` or `exchanged`.
     pub how: &'static str,
     /// Their task.
     pub task: String,
@@ -273,9 +273,9 @@ impl Signing<'_> {
 
     /// Signs its JWT-SVID.
     pub async fn swarm_jwt(&self, call: &Arc<SwarmCall>, id: &SpiffeId, audience: &str) -> Token {
-        let svid = self
-            .issuer()
-            .sign_jwt(id, vec![audience.to_owned()], call.term, true);
+        let svid =
+            self.issuer()
+                .sign_jwt(id, vec![audience.to_owned()], call.term, true, Vec::new());
         Ok(self.token(svid.await?, Basis::Swarm(Arc::clone(call))))
     }
 

@@ -44,7 +44,7 @@ fn parse_for_a_new_cluster_returns_the_safe_values() {
     let config = parse(&with("", &format!("{DISK}{attestor}"))).unwrap();
     assert_eq!(config.issuance.ca_ttl.as_secs(), 8_760 * HOUR);
     assert_eq!(u64::from(config.agents.return_within), 720 * HOUR);
-    assert!(config.web.own_keys_only);
+    assert!(config.web.own_keys_only && config.issuance.unique_subjects);
     let attestors = &config.node_attestors.built_in;
     assert_eq!(attestors.allows_non_root_ports(), Some(false));
     assert_eq!(config.missing_choices(), []);
@@ -118,7 +118,7 @@ fn parse_for_a_member_of_an_older_cluster_keeps_its_values_and_names_them() {
     assert_eq!(config, of(&format!("defaults = 'spire'\n{plain}")));
     assert_eq!(config.issuance.ca_ttl.as_secs(), 24 * HOUR);
     assert_eq!(config.agents.return_within, 0);
-    assert!(!config.web.own_keys_only);
+    assert!(!config.web.own_keys_only && !config.issuance.unique_subjects);
     assert_eq!(
         weak_keys(&config),
         [
@@ -126,6 +126,7 @@ fn parse_for_a_member_of_an_older_cluster_keeps_its_values_and_names_them() {
             "node_attestors.http_challenge.allowed_dns_patterns",
             "node_attestors.aws_iid.allowed_account_ids",
             "issuance.ca_ttl",
+            "issuance.unique_subjects",
             "agents.return_within",
             "api.admin_socket",
             "node_attestors.http_challenge.allow_non_root_ports"

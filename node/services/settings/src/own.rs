@@ -66,6 +66,16 @@ impl OwnSettings {
         }
     }
 
+    /// Reads and checks the file as a start does, and applies nothing. Returns `None` if that fails, and otherwise the
+    /// result of `check`, which may block.
+    pub async fn check_file<T: Send + 'static>(
+        self: &Arc<Self>,
+        check: impl FnOnce(&Config) -> T + Send + 'static,
+    ) -> Option<T> {
+        let read = |own: &Self, _: &mut Config| (own.load)().ok().map(|file| check(&file));
+        self.blocking(read).await.ok()?
+    }
+
     pub(crate) fn message(&self) -> api::OwnSettings {
         let values = self
             .values()
@@ -165,6 +175,7 @@ fn reloaded(mut running: Config, file: Config) -> Config {
     old.default_jwt_svid_ttl = new.default_jwt_svid_ttl;
     old.default_wit_svid_ttl = new.default_wit_svid_ttl;
     old.server_svid_ttl = new.server_svid_ttl;
+    old.unique_subjects = new.unique_subjects;
     Config {
         admin_ids: file.admin_ids,
         platforms: file.platforms,

@@ -8,6 +8,7 @@ mod encoder;
 mod filter;
 mod hints;
 pub(crate) mod recreated;
+mod removals;
 mod response_cache;
 pub mod sync;
 pub mod unmatched;
@@ -48,6 +49,8 @@ use crate::watch::Watches;
 const PATH_PREFIX: &str = "chancery-path-prefix";
 /// Metadata of `BatchCreateEntry` and `BatchUpdateEntry`: also writes entries that let one team reach another.
 const FORCE: &str = "chancery-force";
+/// Metadata of `BatchUpdateEntry`: the response has warnings about the values that the update has removed.
+const REPORT_REMOVALS: &str = "chancery-report-removals";
 /// Metadata of `BatchCreateEntry`: the entries are imported from SPIRE, and keep their order by ID.
 const ORDER_BY_ID: &str = "chancery-order-by-id";
 
@@ -100,7 +103,7 @@ impl EntryService {
     }
 
     /// Warnings for entries that were just written. Those about rights come first, because a response has only a few.
-    fn of_written(&self, sight: &Sight, ids: &[String], of_sets: Vec<String>) -> Vec<String> {
+    fn of_written(&self, sight: &Sight, ids: &[String], of_update: Vec<String>) -> Vec<String> {
         let directory = self.state.local();
         let entries = || ids.iter().filter_map(|id| directory.entry(id));
         let unmatched: BTreeSet<_> = entries()
@@ -108,7 +111,7 @@ impl EntryService {
             .collect();
         entries()
             .filter_map(|entry| warnings::of_entry(&directory, entry))
-            .chain(of_sets)
+            .chain(of_update)
             .chain(hints::warnings(&directory, sight, entries()))
             .chain(unmatched.into_iter().map(|(_, text)| text))
             .collect()
@@ -305,8 +308,13 @@ impl Entry for EntryService {
             sight: &sight,
             is_forced: has_flag(&request, FORCE),
         };
+        let reports_removals = has_flag(&request, REPORT_REMOVALS);
         let request = request.into_inner();
         wait_for_first_bundles(&self.federation, &request.entries).await;
+        let before = match reports_removals {
+            true => removals::Before::of(&self.state.local(), &request.entries),
+            false => removals::Before::default(),
+        };
         let results = batch::update(
             &self.state,
             &author,
@@ -320,7 +328,9 @@ impl Entry for EntryService {
             .iter()
             .filter_map(|result| Some(result.entry.as_ref()?.id.to_string()))
             .collect();
-        let warnings = self.of_written(&sight, &updated, self.of_sets(&sight, &updated));
+        let mut of_update = self.of_sets(&sight, &updated);
+        of_update.splice(..0, before.warnings(&self.state.local(), &updated));
+        let warnings = self.of_written(&sight, &updated, of_update);
         Ok(notice::warn(
             Response::new(api::BatchUpdateEntryResponse { results }),
             warnings,

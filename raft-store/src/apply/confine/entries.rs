@@ -10,7 +10,7 @@ use crate::command::{Breach, Rule};
 use crate::directory::SERVER_PATH;
 use crate::model::{Department, Entry, Right};
 use crate::reach::{ReachSearch, check_confined};
-use crate::view::{Table, Txn};
+use crate::view::{Guard, Table, Txn};
 
 /// Entries below SPIFFE IDs that one command searches for privileged ones. With more, an ID counts as
 /// privileged.
@@ -22,7 +22,7 @@ const ENTRY_BYTES_MAX: usize = 16 << 10;
 #[derive(Default)]
 pub(super) struct Search {
     /// By department.
-    privileged: BTreeMap<String, Rc<BTreeSet<String>>>,
+    privileged: BTreeMap<String, Rc<Privileged>>,
     /// Paths that lead to none of them.
     harmless: BTreeSet<String>,
     /// Entries read so far.
@@ -30,6 +30,14 @@ pub(super) struct Search {
     /// The same in the search for shared hosts.
     pub(super) read_for_hosts: usize,
     pub(super) reach: ReachSearch,
+}
+
+/// What has rights beyond the caller's in a department.
+#[derive(Default)]
+pub(super) struct Privileged {
+    pub(super) paths: BTreeSet<String>,
+    /// An entry below one of its paths has claims, subject fields or IP addresses, which it may not be allowed.
+    has_values: bool,
 }
 
 impl Confinement {
@@ -45,6 +53,7 @@ impl Confinement {
             member.check_parent(txn, department, &entry.parent_path)?;
         }
         department.check_dns_names(&entry.dns_names)?;
+        department.check_svid_values(&entry.svid_values)?;
         member.check_rights(txn, department, entry)?;
         member.check_reach(txn, department, entry).map(drop)
     }
@@ -193,7 +202,7 @@ impl Member {
     }
 
     /// Checks that the entry gives no rights beyond the caller's: by its flags, by its SPIFFE ID, or by
-    /// the entries below that ID, which its agents receive too.
+    /// the entries below that ID and their values, which its agents receive too.
     fn check_rights(&self, txn: &Txn<'_>, department: &Department, entry: &Entry) -> Verdict {
         let breach = |rule, value| Err(Breach::new(rule, &department.name, value, "").into());
         if entry.admin || entry.downstream {
@@ -201,7 +210,8 @@ impl Member {
         }
         let privileged = self.privileged_in(txn, department)?;
         let mut search = self.search.borrow_mut();
-        if privileged.is_empty() || search.harmless.contains(entry.spiffe_path.as_str()) {
+        let has_none = privileged.paths.is_empty() && !privileged.has_values;
+        if has_none || search.harmless.contains(entry.spiffe_path.as_str()) {
             return Ok(());
         }
         let mut seen = BTreeSet::from([entry.spiffe_path.to_string()]);
@@ -209,8 +219,11 @@ impl Member {
         while let Some(path) = todo.pop() {
             let children = txn.entries_of_parent(&path, DESCENDANTS_MAX - search.read)?;
             search.read += children.len();
-            if search.read == DESCENDANTS_MAX || privileged.contains(&path) {
+            if search.read == DESCENDANTS_MAX || privileged.paths.contains(&path) {
                 return breach(Rule::Privileged, &entry.spiffe_path);
+            }
+            if !children.iter().all(|child| self.may_set_values(child)) {
+                return breach(Rule::ValuesBelow, &entry.spiffe_path);
             }
             let paths = children
                 .into_iter()
@@ -221,21 +234,35 @@ impl Member {
         Ok(())
     }
 
-    /// The paths of a department that have rights beyond the caller's.
+    fn may_set_values(&self, entry: &Entry) -> bool {
+        let is_allowed = |d: &Department| d.check_svid_values(&entry.svid_values).is_ok();
+        entry.svid_values.is_empty()
+            || self
+                .having(Right::Edit, &entry.spiffe_path)
+                .is_some_and(is_allowed)
+    }
+
     pub(super) fn privileged_in(
         &self,
         txn: &Txn<'_>,
         department: &Department,
-    ) -> Verdict<Rc<BTreeSet<String>>> {
+    ) -> Verdict<Rc<Privileged>> {
         let known = &mut self.search.borrow_mut().privileged;
-        if let Some(paths) = known.get(&department.name) {
-            return Ok(Rc::clone(paths));
+        if let Some(privileged) = known.get(&department.name) {
+            return Ok(Rc::clone(privileged));
         }
         let own = self.privileged.iter();
         let own = own.filter(|path| department.contains(path)).cloned();
-        let paths: Rc<BTreeSet<_>> =
-            Rc::new(own.chain(txn.guarded(department)?.into_values()).collect());
-        known.insert(department.name.clone(), Rc::clone(&paths));
-        Ok(paths)
+        let mut privileged = Privileged::default();
+        privileged.paths.extend(own);
+        for guard in txn.guarded(department)?.into_values() {
+            match guard {
+                Guard::Path(path) => _ = privileged.paths.insert(path),
+                Guard::SvidValues => privileged.has_values = true,
+            }
+        }
+        let privileged = Rc::new(privileged);
+        known.insert(department.name.clone(), Rc::clone(&privileged));
+        Ok(privileged)
     }
 }

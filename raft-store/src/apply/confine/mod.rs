@@ -4,6 +4,7 @@
 //! at the command's place in the log, so a role that was removed in between no longer counts. An object
 //! that the caller cannot see is not found.
 
+mod claims;
 mod entries;
 mod hosts;
 mod invitations;
@@ -86,6 +87,7 @@ pub(super) struct Confinement {
     room: BTreeMap<String, usize>,
     /// The command creates a join token, and its only entry is that token's alias.
     is_for_token: bool,
+    claims: claims::Comparison,
 }
 
 /// A caller with roles.

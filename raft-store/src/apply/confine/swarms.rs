@@ -85,7 +85,7 @@ impl Member {
             }
         }
         let privileged = self.privileged_in(txn, department)?;
-        if privileged.iter().any(|path| is_within(path, prefix)) {
+        if privileged.paths.iter().any(|path| is_within(path, prefix)) {
             return Err(breach(Rule::Privileged, prefix).into());
         }
         Ok(department.check_ttl(draft.ttl.into())?)

@@ -5,7 +5,7 @@ use std::num::NonZeroU8;
 
 /// Where an entry stands among the entries that select a process: usually its insertion sequence.
 ///
-/// It has seven bytes, also in an `Option`, so that an [`Entry`](super::Entry) stays in its size class. That is
+/// It has seven bytes, also in an `Option`, so that an [`Entry`](super::Entry) stays small. That is
 /// enough after a restore, when sequences continue at the Unix time in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {

@@ -72,6 +72,7 @@ fields! {
     18 jwt_svid_include_jti: bool,
     19 wit_svid_ttl: int32,
     20 position: position,
+    21 svid_values: svid_values,
 }
 
 fn is_set<T: Default + PartialEq>(value: &T) -> bool {
@@ -88,6 +89,29 @@ mod strings {
     pub(super) use prost::encoding::string::{
         encode_repeated as encode, encoded_len_repeated as encoded_len, merge_repeated as merge,
     };
+}
+
+mod svid_values {
+    use super::encoding::message;
+    use super::{Buf, BufMut, DecodeContext, DecodeError, WireType};
+    use crate::model::SvidValues;
+
+    pub(super) fn encode(tag: u32, value: &SvidValues, buf: &mut impl BufMut) {
+        message::encode(tag, value, buf);
+    }
+
+    pub(super) fn encoded_len(tag: u32, value: &SvidValues) -> usize {
+        message::encoded_len(tag, value)
+    }
+
+    pub(super) fn merge(
+        wire_type: WireType,
+        value: &mut SvidValues,
+        buf: &mut impl Buf,
+        ctx: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        message::merge(wire_type, value, buf, ctx)
+    }
 }
 
 mod position {

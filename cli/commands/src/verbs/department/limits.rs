@@ -102,6 +102,15 @@ struct LimitFlags {
     /// A Kubernetes namespace that its IDs may name as /ns/NAME/, besides those of its required selectors, or * for all; may be repeated
     #[arg(long = "allowNamespace", value_name = "NAME")]
     allowed_namespaces: Vec<String>,
+    /// A claim that its entries may have, such as groups=payments-*; may be repeated. A new department has none
+    #[arg(long = "allowClaim", value_name = "NAME=VALUE")]
+    allowed_claims: Vec<String>,
+    /// A subject field that its entries may have, such as OU=payments; may be repeated. A new department has none
+    #[arg(long = "allowSubject", value_name = "TYPE=VALUE")]
+    allowed_subject_fields: Vec<String>,
+    /// IP addresses that its entries may have, such as 10.1.0.0/16; may be repeated. A new department has none
+    #[arg(long = "allowIP", value_name = "RANGE")]
+    allowed_ip_ranges: Vec<String>,
     /// Gives it the agents below this path, or with this node selector; may be repeated
     #[arg(long = "agents", value_name = "PATH-OR-SELECTOR")]
     agents: Vec<String>,
@@ -210,6 +219,10 @@ impl LimitFlags {
             allows_downstream: self.allows_downstream.unwrap_or(old.allows_downstream),
             any_process: self.any_process.unwrap_or(old.any_process),
             allowed_namespaces: values(&self.allowed_namespaces).unwrap_or(old.allowed_namespaces),
+            allowed_claims: values(&self.allowed_claims).unwrap_or(old.allowed_claims),
+            allowed_subject_fields: values(&self.allowed_subject_fields)
+                .unwrap_or(old.allowed_subject_fields),
+            allowed_ip_ranges: values(&self.allowed_ip_ranges).unwrap_or(old.allowed_ip_ranges),
         };
         (before.is_some() || new != Policy::default()).then_some(new)
     }

@@ -19,6 +19,7 @@ use crate::spool::Spool;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery entry create -parentID spiffe://example.org/node -spiffeID spiffe://example.org/web -selector unix:uid:1000 -dns web.example.org\n  \
+    chancery entry create -parentID spiffe://example.org/node -spiffeID spiffe://example.org/orders -selector unix:uid:1001 -claim policy=readonly -subject CN=orders -ip 10.1.2.3\n  \
     chancery entry create -node -spiffeID spiffe://example.org/node -selector x509pop:subject:cn:web\n  \
     chancery entry create -data entries.json -waitAgents 5s")]
 pub(crate) struct Create {
@@ -61,7 +62,12 @@ impl Create {
 
     pub(super) async fn create(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let entries = match self.fields.data.as_str() {
-            "" => Spool::of(&self.entry()?, session.host())?,
+            "" => {
+                let mut entry = self.entry()?;
+                super::check_dns_flags(&self.fields.dns, session.host())?;
+                entry.svid_values = self.fields.svid_values.applied_to(Default::default());
+                Spool::of(&entry, session.host())?
+            }
             path => data::entries(path, session.host())?,
         };
         super::check_expiry(&entries, session.host())?;

@@ -15,7 +15,8 @@ use chancery_admin_client::host::Host;
 use chancery_admin_client::input;
 use chancery_admin_client::input::UnknownFields;
 use chancery_admin_client::progress::Bar;
-use chancery_api::spire::api::types::{Entry, Selector, entry::AdditionalAttributes};
+use chancery_api::spire::api::types::entry::{AdditionalAttributes, SvidValues};
+use chancery_api::spire::api::types::{Entry, Selector};
 use chancery_identity::id::TrustDomain;
 use prost::Message;
 use serde::de::Error as _;
@@ -28,8 +29,8 @@ use crate::spool::{self, Spool};
 /// Entries between two updates of the progress bar.
 const PROGRESS_ENTRIES: usize = 1_000;
 
-/// Fields of an entry in SPIRE's struct.
-const FIELDS: [&str; 17] = [
+/// Fields of an entry in SPIRE's struct, and last the one that Chancery adds.
+const FIELDS: [&str; 18] = [
     "selectors",
     "parent_id",
     "spiffe_id",
@@ -47,6 +48,7 @@ const FIELDS: [&str; 17] = [
     "hint",
     "created_at",
     "additional_attributes",
+    "svid_values",
 ];
 /// Fields that only `entry show -output json` has, and their names in SPIRE's struct.
 const SHOWN_FIELDS: [(&str, &str); 2] = [("id", "entry_id"), ("expires_at", "entryExpiry")];
@@ -83,6 +85,15 @@ struct Record {
     #[serde(deserialize_with = "number")]
     created_at: i64,
     additional_attributes: Option<RecordAttributes>,
+    svid_values: Option<RecordValues>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(default, deny_unknown_fields)]
+struct RecordValues {
+    claims: Vec<String>,
+    subject: Vec<String>,
+    ip_addresses: Vec<String>,
 }
 
 #[derive(Deserialize, Default)]
@@ -282,6 +293,11 @@ fn entry(mut value: Value) -> Result<Entry, CliError> {
         wit_svid_ttl: record.wit_svid_ttl,
         hint: record.hint,
         created_at: record.created_at,
+        svid_values: record.svid_values.map(|values| SvidValues {
+            claims: values.claims,
+            subject: values.subject,
+            ip_addresses: values.ip_addresses,
+        }),
         additional_attributes: record.additional_attributes.map(|attributes| {
             AdditionalAttributes {
                 disable_x509_svid_prefetch: attributes.disable_x509_svid_prefetch,
@@ -367,6 +383,7 @@ mod tests {
             wit_svid_ttl: 90,
             hint: "external".into(),
             created_at: 0,
+            svid_values: None,
             additional_attributes: Some(AdditionalAttributes {
                 disable_x509_svid_prefetch: true,
                 jwt_svid_include_jti: false,
@@ -431,6 +448,11 @@ mod tests {
             dns_names: vec!["blog".into()],
             revision_number: 3,
             created_at: 1_552_410_000,
+            svid_values: Some(SvidValues {
+                claims: vec![r#"Groups=["A"]"#.into()],
+                subject: vec!["OU=blog".into()],
+                ip_addresses: vec!["10.0.0.1".into()],
+            }),
             additional_attributes: Some(AdditionalAttributes::default()),
             ..Entry::default()
         };

@@ -6,6 +6,7 @@ use chancery_api::spire::api::types::{Entry, Spiffeid, entry::AdditionalAttribut
 use clap::Args;
 use tonic::metadata::AsciiMetadataValue;
 
+use super::svid_values::SvidValueFlags;
 use crate::filter;
 use crate::verbs::department::ESTATE;
 
@@ -79,7 +80,9 @@ pub(super) struct Fields {
     entry_expiry: i64,
     /// A DNS name for the SVIDs; may be repeated
     #[arg(long, value_name = "NAME")]
-    dns: Vec<String>,
+    pub(super) dns: Vec<String>,
+    #[command(flatten)]
+    pub(super) svid_values: SvidValueFlags,
     /// What the SVID is for, so that a workload with several SVIDs can choose one
     #[arg(
         long,
@@ -150,6 +153,7 @@ impl Fields {
             hint: self.hint.clone(),
             created_at: 0,
             additional_attributes: attributes,
+            svid_values: None,
         })
     }
 }

@@ -6,6 +6,7 @@ mod fields;
 mod parts;
 mod pretty;
 mod sorted;
+mod svid_values;
 mod update;
 mod warnings;
 
@@ -27,6 +28,7 @@ use clap::{Args, Subcommand};
 
 pub(crate) use self::data::read_as_every_input;
 use self::sorted::Sorter;
+pub(crate) use self::svid_values::check_dns_flags;
 pub(crate) use self::warnings::SelectorWarnings;
 use crate::spool::{self, Spool};
 use crate::{filter, long_list};

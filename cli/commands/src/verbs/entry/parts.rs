@@ -86,6 +86,7 @@ pub(super) fn written(
     returned: Option<Entry>,
     requested: Entry,
 ) -> Written {
+    let status = super::svid_values::confirmed(status, returned.as_ref(), &requested);
     let entry = match failed(status.as_ref()) {
         Some(_) => Some(requested),
         None => returned,

@@ -125,6 +125,15 @@ pub(super) fn entry_text(entry: &Entry, paint: Paint) -> String {
     for name in &entry.dns_names {
         line("DNS name", &printable(name));
     }
+    if let Some(values) = &entry.svid_values {
+        for (label, list) in [
+            ("IP address", &values.ip_addresses),
+            ("Subject", &values.subject),
+            ("Claim", &values.claims),
+        ] {
+            list.iter().for_each(|value| line(label, &printable(value)));
+        }
+    }
     if entry.admin {
         line("Admin", "true");
     }

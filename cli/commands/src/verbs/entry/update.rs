@@ -3,21 +3,44 @@
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::spire::api::server::entry::v1::{BatchUpdateEntryRequest, GetEntryRequest};
-use chancery_api::spire::api::types::{Entry, entry::AdditionalAttributes};
+use chancery_api::spire::api::types::{Entry, EntryMask, entry::AdditionalAttributes};
 use clap::Args;
+use tonic::metadata::AsciiMetadataValue;
 
 use super::fields::Fields;
 use super::{client, data, parts, pretty};
 use crate::filter;
 use crate::spool::Spool;
 
+/// The input mask of an update that also sets claims, subject fields and IP addresses. Without a mask, they stay.
+const ALL_FIELDS: EntryMask = EntryMask {
+    spiffe_id: true,
+    parent_id: true,
+    selectors: true,
+    x509_svid_ttl: true,
+    federates_with: true,
+    admin: true,
+    downstream: true,
+    expires_at: true,
+    dns_names: true,
+    revision_number: false,
+    store_svid: true,
+    jwt_svid_ttl: true,
+    hint: true,
+    created_at: false,
+    additional_attributes: true,
+    wit_svid_ttl: true,
+    svid_values: true,
+};
+
 /// `entry update`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery entry update -entryID web -parentID spiffe://example.org/node -spiffeID spiffe://example.org/web -selector unix:uid:1001\n  \
     chancery entry update -data entries.json\n\n\
-    The flags replace the whole entry: fields without a flag are reset. Only \
-    -disableX509SVIDPrefetch and -jwtSVIDIncludeJTI do not reset each other.")]
+    The flags replace the whole entry: fields without a flag are reset, and a warning names what was removed. \
+    -disableX509SVIDPrefetch and -jwtSVIDIncludeJTI do not reset each other. Claims, subject fields and IP addresses stay \
+    without their flag. The flag replaces the whole list, and \"\" empties it.")]
 pub(crate) struct Update {
     #[command(flatten)]
     fields: Fields,
@@ -52,7 +75,15 @@ impl Update {
         let entries = match self.fields.data.as_str() {
             "" => {
                 let mut entry = self.entry()?;
+                super::check_dns_flags(&self.fields.dns, session.host())?;
                 entry.additional_attributes = self.attributes(session).await?;
+                if self.fields.svid_values.are_given() {
+                    let existing = self.existing(session).await;
+                    let existing =
+                        existing.map_err(CliError::during("failed to fetch the existing entry"))?;
+                    let before = existing.svid_values.unwrap_or_default();
+                    entry.svid_values = self.fields.svid_values.applied_to(before);
+                }
                 Spool::of(&entry, session.host())?
             }
             path => data::entries(path, session.host())?,
@@ -61,11 +92,19 @@ impl Update {
         super::warn_of_selectors(&entries, session)?;
         let mut client = client(session).await?;
         let sent = parts::send(session, entries, async |session, entries| {
-            let call = client.batch_update_entry(self.fields.request(BatchUpdateEntryRequest {
+            let sets_values = entries.iter().any(|entry| entry.svid_values.is_some());
+            let mut request = self.fields.request(BatchUpdateEntryRequest {
                 entries: entries.clone(),
-                input_mask: None,
+                input_mask: sets_values.then_some(ALL_FIELDS),
                 output_mask: None,
-            }));
+            });
+            if !session.host().is_spire_server {
+                let value = AsciiMetadataValue::from_static("true");
+                request
+                    .metadata_mut()
+                    .insert("chancery-report-removals", value);
+            }
+            let call = client.batch_update_entry(request);
             let results = session.call(call).await?.results.into_iter().zip(entries);
             Ok(results
                 .map(|(result, sent)| parts::written(result.status, result.entry, sent))
@@ -96,6 +135,15 @@ impl Update {
         fields.entry(spiffe_id, parent_id, None)
     }
 
+    async fn existing(&self, session: &mut Session<'_, '_>) -> Result<Entry, CliError> {
+        let mut client = client(session).await?;
+        let call = client.get_entry(request(GetEntryRequest {
+            id: self.fields.entry_id.clone(),
+            output_mask: None,
+        }));
+        session.call(call).await
+    }
+
     /// The attributes of the flags. The API replaces them together, so if only one flag is given,
     /// the other attribute is read from the existing entry.
     async fn attributes(
@@ -106,12 +154,7 @@ impl Update {
         if prefetch.is_none() && jti.is_none() {
             return Ok(None);
         }
-        let mut client = client(session).await?;
-        let call = client.get_entry(request(GetEntryRequest {
-            id: self.fields.entry_id.clone(),
-            output_mask: None,
-        }));
-        let existing = session.call(call).await.map_err(CliError::during(
+        let existing = self.existing(session).await.map_err(CliError::during(
             "failed to fetch existing entry to merge additional attributes",
         ))?;
         let existing = existing.additional_attributes.unwrap_or_default();

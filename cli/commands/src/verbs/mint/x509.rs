@@ -105,6 +105,7 @@ impl Mint {
         }
         let id = SpiffeId::parse(&self.spiffe_id)?;
         let ttl = ttl_seconds(self.ttl)?;
+        crate::verbs::entry::check_dns_flags(&self.dns, session.host())?;
         let key = self
             .key_type
             .generate()

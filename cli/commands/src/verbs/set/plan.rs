@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::session::{Session, request};
 use chancery_admin_client::text;
+use chancery_api::chancery::set::v1::object;
 use chancery_api::chancery::set::v1::{
     self as api, Action, Difference, GetDifferencesRequest, Kind, Name, Object,
 };
@@ -234,6 +235,11 @@ impl<'m> SetPlan<'m> {
             return Err(declared.problem("", format!("it is also declared at {}", first.place)));
         }
         let refused = |message: String| Err(declared.problem("", message));
+        let has_values = |object: &Object| matches!(&object.object, Some(object::Object::Entry(entry)) if entry.svid_values.is_some());
+        if has_values(&declared.object) && wanted.as_ref().is_some_and(|wanted| !has_values(wanted))
+        {
+            return refused("the server's release has no claims, subject fields or IP addresses; upgrade all servers first".to_owned());
+        }
         let action = match (set.as_str(), &wanted) {
             _ if !exists => Action::Create,
             (set, Some(_)) if set == self.name => Action::Update,

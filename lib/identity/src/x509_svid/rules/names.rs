@@ -1,8 +1,11 @@
 //! Rules about the subject alternative name, and about the ID itself.
 
+use std::net::IpAddr;
+
 use super::super::{Profile, ProfileViolation};
 use super::{RuleInput, RuleResult};
 use crate::certificate::{GeneralName, oid};
+use crate::der::tag;
 use crate::dns;
 use crate::id::SpiffeId;
 
@@ -49,13 +52,23 @@ pub(super) fn uri_is_expected(input: &RuleInput<'_>) -> RuleResult {
     }
 }
 
-/// There are no mail addresses, IP addresses or other names, unless a plugin wrote the names.
+/// The only other names are the IP addresses of the profile, unless a plugin wrote the names.
 pub(super) fn no_other_names(input: &RuleInput<'_>) -> RuleResult {
-    let other = |name: &GeneralName<'_>| matches!(name, GeneralName::Other { .. });
-    if san(input).iter().any(other) && !input.is_composed(oid::SUBJECT_ALT_NAME) {
+    let found = san(input).iter().filter_map(|name| match name {
+        GeneralName::Other { tag, contents } => Some(ip_address(*tag, contents)),
+        _ => None,
+    });
+    let expected = input.expected.profile.ip_addresses().iter();
+    if !found.eq(expected.copied().map(Some)) && !input.is_composed(oid::SUBJECT_ALT_NAME) {
         return Err(ProfileViolation::OtherName);
     }
     Ok(())
+}
+
+fn ip_address(kind: u8, octets: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(octets).ok().map(IpAddr::from);
+    v4.or(<[u8; 16]>::try_from(octets).ok().map(IpAddr::from))
+        .filter(|_| kind == tag::primitive(7))
 }
 
 /// The DNS names are those of the profile or the plugin, in the same order and number.

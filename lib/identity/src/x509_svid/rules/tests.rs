@@ -44,7 +44,10 @@ fn judge_valid_certificate_of_every_profile_passes() {
         Profile::Intermediate,
         Profile::Server,
         Profile::Agent,
-        Profile::Workload { dns_names: vec![] },
+        Profile::Workload {
+            dns_names: vec![],
+            ip_addresses: vec![],
+        },
     ] {
         let sample = of(profile.clone());
         assert_eq!(violations(&sample), [], "{profile:?}");

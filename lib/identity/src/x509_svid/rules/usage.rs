@@ -88,10 +88,9 @@ pub(super) fn key_usage_critical(input: &RuleInput<'_>) -> RuleResult {
 
 /// Key usage is exactly that of the profile: leaves sign neither certificates nor revocation lists.
 pub(super) fn key_usage(input: &RuleInput<'_>) -> RuleResult {
+    let expected = input.expected.profile.key_usage(input.expected.public_key);
     match &input.tbs.extensions.key_usage {
-        Some(known) if known.value != input.expected.profile.key_usage() => {
-            Err(ProfileViolation::KeyUsage)
-        }
+        Some(known) if known.value != expected => Err(ProfileViolation::KeyUsage),
         _ => Ok(()),
     }
 }

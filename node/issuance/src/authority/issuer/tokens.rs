@@ -6,6 +6,7 @@ use chancery_base::environment::{self, Stopwatch};
 use chancery_hsm::KeyRef;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::jws::TokenError;
+use chancery_identity::svid_values::{Claim, parse_claims};
 use chancery_identity::swarm::{Membership, User};
 use chancery_identity::wit_svid::{self, Confirmation};
 use chancery_identity::{access_token, jws, wag};
@@ -78,7 +79,11 @@ impl Issuer {
     ) -> Result<SignedToken, IssueFailed> {
         let mut term = self.term(entry.jwt_svid_ttl, self.inner.lifetimes.load().jwt);
         term.ttl = term.ttl.min(ends_by.saturating_sub(term.now));
-        self.sign_jwt(id, audience, term, entry.jwt_svid_include_jti)
+        let fixed = parse_claims(&entry.svid_values.claims).map_err(IssueFailed::Invalid)?;
+        if !fixed.is_empty() {
+            term.ttl = self.confine_entry(entry, term.ttl)?;
+        }
+        self.sign_jwt(id, audience, term, entry.jwt_svid_include_jti, fixed)
             .await
     }
 
@@ -90,7 +95,7 @@ impl Issuer {
         ttl: i32,
     ) -> Result<SignedToken, IssueFailed> {
         let term = self.term(ttl, self.inner.lifetimes.load().jwt);
-        self.sign_jwt(id, audience, term, false).await
+        self.sign_jwt(id, audience, term, false, Vec::new()).await
     }
 
     /// Signs a JWT-SVID. A CredentialComposer plugin may change its claims.
@@ -100,6 +105,7 @@ impl Issuer {
         audience: Vec<String>,
         term: Term,
         with_jwt_id: bool,
+        fixed: Vec<Claim>,
     ) -> Result<SignedToken, IssueFailed> {
         let watch = Stopwatch::start();
         let kind = AuthorityKind::Jwt;
@@ -113,6 +119,7 @@ impl Issuer {
             ttl_seconds: self.confine(id.path(), &[], term.ttl)?,
             issuer: self.inner.lifetimes.load().jwt_issuer.clone(),
             jwt_id: with_jwt_id.then(environment::random),
+            fixed,
         };
         let prepared = prepare_jwt(&authority, request, &self.moment(term))?;
         let prepared = self.inner.composers.jwt(prepared).await?;

@@ -132,7 +132,10 @@ impl Own {
         let authority = X509Authority::new(&trust_domain(), self.key.clone(), certificate, chain);
         let id = SpiffeId::parse("spiffe://example.org/web").unwrap();
         let request = CertificateRequest {
-            profile: Profile::Workload { dns_names: vec![] },
+            profile: Profile::Workload {
+                dns_names: vec![],
+                ip_addresses: vec![],
+            },
             id: &id,
             public_key: &self.public,
             subject: Subject::of_svids(),

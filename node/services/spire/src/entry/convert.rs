@@ -17,7 +17,7 @@ use chancery_identity::id::{IdError, TrustDomain};
 use chancery_identity::selector::SelectorError;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{EntryFields, EntryResult, EntryUpdate};
-use chancery_raft_store::model::Entry;
+use chancery_raft_store::model::{Entry, SvidValues};
 use prost::Message;
 use tonic::Status;
 
@@ -43,6 +43,8 @@ enum ConvertError {
     Selector(#[from] SelectorError),
     #[error(transparent)]
     Hint(EntryFieldError),
+    #[error("{0}")]
+    SvidValues(String),
 }
 
 /// Errors of SPIRE's datastore.
@@ -94,14 +96,15 @@ pub fn draft(trust_domain: &TrustDomain, message: types::Entry) -> Result<Entry,
     Ok(entry)
 }
 
-/// Validates an update of the fields in `mask`; of all fields without a mask. Other fields are
+/// Validates an update of the fields in `mask`; of all of SPIRE's fields without a mask. Other fields are
 /// ignored.
 pub(super) fn update(
     trust_domain: &TrustDomain,
     message: types::Entry,
     mask: Option<&types::EntryMask>,
 ) -> Result<EntryUpdate, Status> {
-    let fields = mask.map_or(EntryFields::ALL, fields);
+    let mut fields = mask.map_or(EntryFields::OF_SPIRE, fields);
+    fields.svid_values &= message.svid_values.is_some();
     let values = convert(trust_domain, message, fields)?;
     check_lifetimes(&values)
         .and_then(|()| check_size(&values))
@@ -137,6 +140,7 @@ fn fields(mask: &types::EntryMask) -> EntryFields {
         store_svid: mask.store_svid,
         hint: mask.hint,
         additional_attributes: mask.additional_attributes,
+        svid_values: mask.svid_values,
     }
 }
 
@@ -202,6 +206,10 @@ fn convert(
         let attributes = message.additional_attributes.unwrap_or_default();
         entry.disable_x509_svid_prefetch = attributes.disable_x509_svid_prefetch;
         entry.jwt_svid_include_jti = attributes.jwt_svid_include_jti;
+    }
+    if let Some(values) = message.svid_values.filter(|_| fields.svid_values) {
+        let values = SvidValues::parse(&values.claims, &values.subject, &values.ip_addresses);
+        entry.svid_values = values.map_err(ConvertError::SvidValues)?.into();
     }
     Ok(entry)
 }
@@ -340,7 +348,20 @@ pub fn message(
     if shown(|m| m.additional_attributes) && attributes != Default::default() {
         message.additional_attributes = Some(attributes);
     }
+    if shown(|m| m.svid_values) {
+        message.svid_values = svid_values(entry);
+    }
     message
+}
+
+/// `None` if the entry has none.
+pub(super) fn svid_values(entry: &Entry) -> Option<types::entry::SvidValues> {
+    let values = &entry.svid_values;
+    (!values.is_empty()).then(|| types::entry::SvidValues {
+        claims: values.claims.clone(),
+        subject: values.subject.clone(),
+        ip_addresses: values.ip_addresses.clone(),
+    })
 }
 
 #[cfg(test)]

@@ -47,6 +47,7 @@ fn full() -> types::Entry {
             jwt_svid_include_jti: true,
         }),
         wit_svid_ttl: 45,
+        svid_values: None,
     }
 }
 
@@ -314,7 +315,7 @@ fn update_without_mask_sets_all_fields() {
     let update = updated(None, |_| ()).unwrap();
     assert_eq!(
         (update.id.as_str(), update.fields),
-        ("entry-1", Some(EntryFields::ALL))
+        ("entry-1", Some(EntryFields::OF_SPIRE))
     );
     let before = Entry {
         id: "entry-1".into(),
@@ -440,7 +441,7 @@ fn update_each_mask_field_sets_one_field() {
     }
     assert_eq!(
         updated(Some(&all), |_| ()).unwrap().fields,
-        Some(EntryFields::ALL)
+        Some(EntryFields::OF_SPIRE)
     );
 }
 
@@ -467,4 +468,32 @@ fn update_prefetch_with_store_svid_is_accepted() {
         jwt_svid_include_jti: false,
     };
     assert!(updated(None, |e| e.additional_attributes = Some(both)).is_ok());
+}
+
+#[test]
+fn update_sets_svid_values_only_with_the_field_and_the_mask() {
+    let trust_domain = TrustDomain::parse("example.org").unwrap();
+    let mask = types::EntryMask {
+        svid_values: true,
+        ..Default::default()
+    };
+    let sets_them = |claims: Option<&[&str]>, mask| {
+        let svid_values = claims.map(|claims| types::entry::SvidValues {
+            claims: claims.iter().map(|claim| (*claim).to_owned()).collect(),
+            ..Default::default()
+        });
+        let message = types::Entry {
+            svid_values,
+            ..full()
+        };
+        let update = super::update(&trust_domain, message, mask);
+        update.map(|update| update.fields.unwrap().svid_values)
+    };
+    assert!(sets_them(Some(&["a=b"]), Some(&mask)).unwrap());
+    assert!(sets_them(Some(&[]), Some(&mask)).unwrap());
+    assert!(!sets_them(None, Some(&mask)).unwrap());
+    // A client that has read the entry sends back the fields that it does not know.
+    assert!(!sets_them(Some(&["a=b"]), None).unwrap());
+    let refused = sets_them(Some(&["sub=b"]), Some(&mask)).unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::InvalidArgument);
 }

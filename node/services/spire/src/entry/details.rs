@@ -110,6 +110,7 @@ mod tests {
         assert!(is_same_after(|e| e.selectors.push(Default::default())));
         assert!(!is_same_after(|e| e.spiffe_path = "/other".into()));
         assert!(!is_same_after(|e| e.dns_names.push("web".into())));
+        assert!(!is_same_after(|e| e.svid_values.claims.push("a=b".into())));
         assert!(!is_same_after(|e| e.x509_svid_ttl = 60));
         assert!(!is_same_after(|e| e.jwt_svid_ttl = 60));
         assert!(!is_same_after(|e| e.wit_svid_ttl = 60));

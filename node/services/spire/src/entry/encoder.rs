@@ -27,6 +27,7 @@ const ALL_FIELDS: EntryMask = EntryMask {
     hint: true,
     created_at: true,
     additional_attributes: true,
+    svid_values: true,
 };
 
 /// Encodes entries as items of the field `entries` of a response.
@@ -119,6 +120,11 @@ impl EntryEncoder {
         if mask.wit_svid_ttl && entry.wit_svid_ttl != 0 {
             int32::encode(17, &entry.wit_svid_ttl, body);
         }
+        if mask.svid_values
+            && let Some(values) = super::convert::svid_values(entry)
+        {
+            message::encode(100, &values, body);
+        }
     }
 }
 
@@ -150,7 +156,7 @@ fn id(tag: u32, trust_domain: &str, path: &[u8], body: &mut Vec<u8>) {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use chancery_api::spire::api::types;
-    use chancery_raft_store::model::Selector;
+    use chancery_raft_store::model::{Selector, SvidValues};
     use proptest::collection::vec;
     use proptest::prelude::*;
     use prost::Message as _;
@@ -171,6 +177,7 @@ mod tests {
         fn entries()(
             (id, spiffe_path, parent_path, hint) in (".{0,200}", ".{0,9}", ".{0,9}", ".{0,3}"),
             selectors in vec((".{0,4}", ".{0,4}"), 0..4),
+            claims in vec(".{0,4}", 0..2),
             (federates_with, dns_names) in (vec(".{0,4}", 0..3), vec(".{0,4}", 0..3)),
             (x509_svid_ttl, jwt_svid_ttl, wit_svid_ttl) in (0..3_i32, any::<i32>(), 0..3_i32),
             (expires_at, revision_number, created_at) in (0..3_i64, any::<i64>(), 0..3_i64),
@@ -182,6 +189,7 @@ mod tests {
                 selectors, x509_svid_ttl, jwt_svid_ttl, wit_svid_ttl, federates_with: federates_with.into(),
                 admin, downstream, expires_at, dns_names: dns_names.into(), revision_number, store_svid, hint: hint.into(), created_at,
                 disable_x509_svid_prefetch, jwt_svid_include_jti, position: None,
+                svid_values: SvidValues { claims, ..SvidValues::default() }.into(),
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::x509_svid::{Expected, IssuerFacts, Profile};
 
 /// 2026-01-01T00:00:00Z.
 pub(super) const NOW: i64 = 1_767_225_600;
-pub(super) const DIGITAL_SIGNATURE_AND_FRIENDS: &[u8] = &[3, 0b1010_1000];
+pub(super) const SIGNATURE_AND_KEY_AGREEMENT: &[u8] = &[3, 0b1000_1000];
 pub(super) const CERT_SIGN_AND_CRL_SIGN: &[u8] = &[1, 0b0000_0110];
 pub(super) const CERT_SIGN: &[u8] = &[2, 0b0000_0100];
 
@@ -155,7 +155,7 @@ pub(super) fn sample(profile: Profile, id: &SpiffeId, issuer: Option<IssuerFacts
     let usage = match profile {
         Profile::Intermediate => CERT_SIGN,
         _ if profile.is_ca() => CERT_SIGN_AND_CRL_SIGN,
-        _ => DIGITAL_SIGNATURE_AND_FRIENDS,
+        _ => SIGNATURE_AND_KEY_AGREEMENT,
     };
     let mut extensions = vec![
         (oid::SUBJECT_ALT_NAME.to_vec(), false, sequence(&names)),
@@ -236,5 +236,6 @@ pub(super) fn of(profile: Profile) -> Sample {
 pub(super) fn workload() -> Sample {
     of(Profile::Workload {
         dns_names: vec!["a.example.org".into(), "*.b.example.org".into()],
+        ip_addresses: vec![],
     })
 }

@@ -297,6 +297,7 @@ pub(super) fn name_vectors() -> Vec<Vector> {
     let mut invalid = workload();
     invalid.profile = Profile::Workload {
         dns_names: vec!["-a".into()],
+        ip_addresses: vec![],
     };
     invalid.names(&[uri(id), dns("-a")]);
     // Changes the ID everywhere, so that only the rules about the ID itself are violated.

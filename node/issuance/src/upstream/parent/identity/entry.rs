@@ -34,6 +34,7 @@ const MASK: types::EntryMask = types::EntryMask {
     hint: false,
     created_at: true,
     additional_attributes: false,
+    svid_values: false,
 };
 
 /// Finds the downstream entry below `agent` (a SPIFFE ID), and gets an SVID of it signed. `servers`
