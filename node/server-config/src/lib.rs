@@ -321,9 +321,9 @@ impl Config {
         }
         Some(format!(
             "does not include this node, whose peer.advertise is {own}, and it belongs to no cluster yet. To add it to \
-             the cluster of the listed nodes, run `chancery invite server` on one of them, and `chancery join` on this \
-             server; the list can stay as it is. To form a new cluster, \
-             list {own} on every node"
+             the cluster of the listed nodes, set cluster.join_token_file to a new path, run `chancery invite server` on \
+             one of them, and `chancery join` on this server; the list can stay as it is. To form a new \
+             cluster, list {own} on every node"
         ))
     }
 }
