@@ -367,6 +367,7 @@ async fn every_method_with_empty_request_answers_without_internal_error() -> any
                     "this node has sent no backup that waits for a confirmation",
                     "this server has no registrar; set kubernetes.registrars",
                     "this node keeps no keys in a PKCS#11 token",
+                    "no CA key is in an HSM; Chancery's full backups contain the keys in files",
                 ]
                 .contains(&status.message())
                     || status
