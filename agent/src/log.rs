@@ -9,7 +9,8 @@ use chancery_api::spire::api::types::LogLevel;
 use chancery_base::log_file::LogFile;
 use chancery_spire_log::SpireLines;
 use tracing::level_filters::LevelFilter;
-use tracing::{Level, Subscriber};
+use tracing::{Level, Metadata, Subscriber};
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
@@ -129,7 +130,7 @@ fn subscriber(
 ) -> (Box<dyn Subscriber + Send + Sync>, LogLevels) {
     let (layer, filter) = reload::Layer::new(launch_filter(default));
     let filtered = Registry::default().with(layer);
-    let lines = fmt::layer().with_writer(move || file.clone());
+    let lines = fmt::layer().with_writer(Sink(file));
     let lines = lines.with_ansi(has_colours && format == LogFormat::Text);
     let subscriber: Box<dyn Subscriber + Send + Sync> = match format {
         _ if crate::cli::is_spire_agent() => {
@@ -150,6 +151,35 @@ fn subscriber(
             changed,
         },
     )
+}
+
+/// Passes the level of each message to the log.
+struct Sink(LogFile);
+
+impl<'a> MakeWriter<'a> for Sink {
+    type Writer = LineWriter<'a>;
+
+    fn make_writer(&'a self) -> LineWriter<'a> {
+        LineWriter(&self.0, Level::INFO)
+    }
+
+    fn make_writer_for(&'a self, message: &Metadata<'_>) -> LineWriter<'a> {
+        LineWriter(&self.0, *message.level())
+    }
+}
+
+/// Writes one line. `tracing-subscriber` passes it as one buffer.
+struct LineWriter<'a>(&'a LogFile, Level);
+
+impl io::Write for LineWriter<'_> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.write_lines(&self.0.marked(self.1, line));
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! | [`secret_file`], [`secrets`] | read PINs, passphrases, join tokens and private keys |
 //! | [`folders`] | creates directories that other users cannot change |
 //! | [`log_file`] | writes the log to a file that can be rotated, or to a pipe that may block |
+//! | [`journal`] | priorities of lines for systemd's journal |
 //! | [`unix_socket`] | creates a socket with given permissions, and again if it is deleted |
 //! | [`own_files`] | resets permissions of a program's own files |
 //! | [`replace_file()`], [`NewFile`] | replace a file atomically |
@@ -41,6 +42,7 @@ pub mod folders;
 #[cfg(any(test, feature = "testing"))]
 pub mod golden;
 pub mod host_name;
+pub mod journal;
 mod links;
 mod lock;
 pub mod log_file;

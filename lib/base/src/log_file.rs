@@ -10,6 +10,7 @@
 //! Waking that thread and waiting for it costs more than the write. So frequent lines can be
 //! [deferred](LogFile::defer_lines), and then share one write.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write};
@@ -21,8 +22,10 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::OFlags;
+use tracing::Level;
 
 use crate::environment::Stopwatch;
+use crate::journal;
 
 /// Mode of a new file, as in SPIRE.
 const MODE: u32 = 0o640;
@@ -138,6 +141,14 @@ impl LogFile {
         self.0.path.as_deref()
     }
 
+    /// Lines of this level as they are to be written: with their priority if the log is systemd's journal.
+    pub fn marked<'a>(&self, level: Level, lines: &'a [u8]) -> Cow<'a, [u8]> {
+        match self.path().is_none() && journal::is_standard_error() {
+            true => journal::with_priority(level, lines).into(),
+            false => lines.into(),
+        }
+    }
+
     /// Writes whole lines, or keeps them in memory. [`LogFile::problem`] reports failures.
     pub fn write_lines(&self, lines: &[u8]) {
         let mut state = self.state();
@@ -200,7 +211,10 @@ impl LogFile {
 
     /// The last lines, also those that could not be written.
     pub fn recent(&self) -> String {
-        String::from_utf8_lossy(self.state().recent.make_contiguous()).into_owned()
+        String::from_utf8_lossy(self.state().recent.make_contiguous())
+            .split_inclusive('\n')
+            .map(journal::without_priority)
+            .collect()
     }
 
     /// Why lines do not reach the log now.

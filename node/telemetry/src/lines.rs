@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::io::{self, Write};
 
 use chancery_base::log_file::LogFile;
+use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 /// Most bytes in one write of [`together`].
@@ -18,18 +19,23 @@ impl<'a> MakeWriter<'a> for Sink {
     type Writer = LineWriter<'a>;
 
     fn make_writer(&'a self) -> LineWriter<'a> {
-        LineWriter(self)
+        LineWriter(self, Level::INFO)
+    }
+
+    fn make_writer_for(&'a self, message: &Metadata<'_>) -> LineWriter<'a> {
+        LineWriter(self, *message.level())
     }
 }
 
 /// Writes one line. `tracing-subscriber` passes it as one buffer.
-pub(super) struct LineWriter<'a>(&'a Sink);
+pub(super) struct LineWriter<'a>(&'a Sink, Level);
 
 impl Write for LineWriter<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let marked = self.0.0.marked(self.1, line);
         BUFFER.with_borrow_mut(|buffer| match buffer {
-            None => self.0.0.write_lines(line),
-            Some(buffer) => buffer.push(self.0, line),
+            None => self.0.0.write_lines(&marked),
+            Some(buffer) => buffer.push(self.0, &marked),
         });
         Ok(line.len())
     }
