@@ -78,7 +78,7 @@ pub(crate) fn parse_path(path: &str) -> Result<String, &'static str> {
 pub(crate) async fn serve<F: Future<Output = Page> + Send + 'static>(
     listener: TcpListener,
     tls: Option<MetricsTls>,
-    page: impl Fn(&str) -> Option<F> + Send + Sync + 'static,
+    page: impl Fn(&str, std::net::SocketAddr) -> Option<F> + Send + Sync + 'static,
 ) {
     let page = Arc::new(page);
     let mut connections = JoinSet::new();
@@ -88,6 +88,9 @@ pub(crate) async fn serve<F: Future<Output = Page> + Send + 'static>(
         if connections.len() >= CONNECTIONS_MAX {
             continue;
         }
+        let Ok(local) = stream.local_addr() else {
+            continue;
+        };
         let page = Arc::clone(&page);
         let answer = move |request: &Request<Incoming>, may_scrape: bool| {
             let page = match *request.method() {
@@ -96,9 +99,8 @@ pub(crate) async fn serve<F: Future<Output = Page> + Send + 'static>(
                     "text/plain",
                     NEEDS_TLS.into(),
                 )),
-                Method::GET | Method::HEAD => {
-                    page(request.uri().path()).ok_or_else(|| Page::refusal(StatusCode::NOT_FOUND))
-                }
+                Method::GET | Method::HEAD => page(request.uri().path(), local)
+                    .ok_or_else(|| Page::refusal(StatusCode::NOT_FOUND)),
                 _ => Err(Page::refusal(StatusCode::METHOD_NOT_ALLOWED)),
             };
             async {

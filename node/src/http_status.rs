@@ -56,6 +56,8 @@ pub struct Endpoints {
     pub tls: Option<MetricsTls>,
     /// The health pages, if this listener has them.
     pub health: Option<HealthPaths>,
+    /// Their address, if the listener may have further ones for the metrics.
+    pub health_only_at: Option<std::net::SocketAddr>,
 }
 
 /// Time that a client has.
@@ -128,12 +130,16 @@ async fn run(
 }
 
 async fn serve_connection(stream: TcpStream, pages: Arc<Pages>, limits: Limits) {
+    let has_health = pages.endpoints.health_only_at.is_none_or(|address| {
+        let local = stream.local_addr();
+        local.is_ok_and(|local| chancery_config::receives(address, local))
+    });
     let accepted = metrics_port::accept(pages.endpoints.tls.clone(), stream);
     let Ok(Some((stream, may_scrape))) = tokio::time::timeout(limits.head, accepted).await else {
         return;
     };
     let connection = serve_once(stream, limits.head, |request| {
-        std::future::ready(pages.answer(request, may_scrape))
+        std::future::ready(pages.answer(request, may_scrape, has_health))
     });
     match tokio::time::timeout(limits.connection, connection).await {
         Ok(Ok(())) => {}
@@ -156,9 +162,14 @@ enum Page {
 }
 
 impl Pages {
-    fn answer<B>(&self, request: &Request<B>, may_scrape: bool) -> Response<Full<Bytes>> {
+    fn answer<B>(
+        &self,
+        request: &Request<B>,
+        may_scrape: bool,
+        has_health: bool,
+    ) -> Response<Full<Bytes>> {
         let path = request.uri().path();
-        let health = self.endpoints.health.as_ref();
+        let health = self.endpoints.health.as_ref().filter(|_| has_health);
         let page = if path == "/metrics" && self.endpoints.metrics {
             Page::Metrics
         } else if health.is_some_and(|paths| paths.live == path) {
@@ -260,6 +271,7 @@ mod tests {
         Endpoints {
             metrics: true,
             tls: None,
+            health_only_at: None,
             health: health_at("/live", "/ready"),
         }
     }
@@ -378,6 +390,7 @@ mod tests {
             Endpoints {
                 metrics: false,
                 tls: None,
+                health_only_at: None,
                 health: health_at("/healthz", "/readyz"),
             },
             LIMITS,
@@ -392,6 +405,7 @@ mod tests {
             Endpoints {
                 metrics: true,
                 tls: None,
+                health_only_at: None,
                 health: None,
             },
             LIMITS,

@@ -37,7 +37,7 @@ pub(super) fn check_private(
 pub(super) fn delegates(file: &mut ConfigFile, trust_domain: Option<&TrustDomain>, has_socket: bool) -> Vec<String> {
     let key = "authorized_delegates";
     let ids: Vec<String> = file.or(key, texts(64), "[]",
-        "SPIFFE IDs of the workloads that may [fetch the identities of all others](guides/agent/delegation.md) on this host.");
+        "SPIFFE IDs of the workloads that may [fetch the identities of all others](guides/agent/envoy.md#delegates-and-brokers) on this host.");
     for id in &ids {
         let checked = SpiffeId::parse(id).and_then(|id| trust_domain.map_or(Ok(()), |own| id.require_member(own)));
         file.check(key, checked.map_err(|error| format!("{id:?}: {error}")));
@@ -82,7 +82,7 @@ const BROKER_KEYS: &[Key] = &[
 #[rustfmt::skip]
 pub(super) fn broker(file: &mut ConfigFile, public: Option<&Path>, admin: Option<&Path>, has_k8s: bool, has_plugins: bool) -> Option<BrokerSettings> {
     let socket_path = file.optional("broker.socket_path", absolute_path(), "none",
-        "Socket of the [Broker API](reference/agent-integrations.md#broker-api), with mode 0770; not in or below the folder of `socket_path`.");
+        "Socket of the [Broker API](guides/agent/envoy.md#broker-api), with mode 0770; not in or below the folder of `socket_path`.");
     let bind_address = file.optional("broker.bind_address", bind(), "none",
         "TCP address of the Broker API.");
     let policy: Option<String> = file.optional("broker.access_policy", one_of(&["enforced", "permissive"]), "required with the `k8s` workload attestor",
@@ -140,7 +140,7 @@ fn check_broker(broker: &Broker, has_plugins: bool) -> Result<(), String> {
 pub(super) fn telemetry(file: &mut ConfigFile) -> TelemetrySettings {
     let path = || other("path of a URL", |value| Ok(parse_path(&super::read::text(value)?)?));
     let metrics_address = file.optional("metrics.address", bind(), "no listener",
-        "Address that serves [`/metrics`](guides/agent/monitoring.md) over HTTP, or over HTTPS with `[metrics.tls]`. May be the same as `health.address`.");
+        "Address that serves [`/metrics`](guides/monitoring.md#an-agents-own-endpoints) over HTTP, or over HTTPS with `[metrics.tls]`. May have the port of `health.address`, if it is the same address or a wildcard.");
     TelemetrySettings {
         metrics_address,
         has_spire_names: file.or("metrics.spire_names", boolean(), "true",
@@ -155,16 +155,15 @@ pub(super) fn telemetry(file: &mut ConfigFile) -> TelemetrySettings {
     }
 }
 
-/// Reports two listeners on one port. Metrics and health checks can share the very same address.
+/// Reports two listeners on one port. The listener for metrics can serve the health checks too.
 pub(super) fn check_ports(
     file: &mut ConfigFile,
     telemetry: &TelemetrySettings,
     broker: Option<&BrokerSettings>,
 ) {
-    let (metrics, health) = (telemetry.metrics_address, telemetry.health_address);
     let all = [
-        ("metrics.address", metrics),
-        ("health.address", health.filter(|_| health != metrics)),
+        ("metrics.address", telemetry.metrics_address),
+        ("health.address", telemetry.health_listener()),
         (
             "broker.bind_address",
             broker.and_then(|broker| broker.bind_address),

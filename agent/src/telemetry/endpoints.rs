@@ -49,6 +49,16 @@ pub(crate) struct TelemetrySettings {
     pub(crate) ready_path: String,
 }
 
+impl TelemetrySettings {
+    /// `health.address`, unless the listener for metrics receives its connections.
+    pub(crate) fn health_listener(&self) -> Option<SocketAddr> {
+        self.health_address.filter(|health| {
+            let metrics = self.metrics_address;
+            metrics.is_none_or(|metrics| !chancery_config::receives(metrics, *health))
+        })
+    }
+}
+
 /// Serves until this value is dropped.
 pub(crate) struct Endpoints {
     pages: Arc<Pages>,
@@ -86,7 +96,7 @@ impl Endpoints {
                 }
             });
         }
-        let addresses = [settings.metrics_address, settings.health_address];
+        let addresses = [settings.metrics_address, settings.health_listener()];
         let pages = Arc::new(Pages {
             settings,
             metrics,
@@ -108,8 +118,8 @@ impl Endpoints {
                 _ => None,
             };
             let pages = Arc::clone(&pages);
-            tasks.spawn(http_pages::serve(listener, tls, move |path| {
-                pages.get(address, path)
+            tasks.spawn(http_pages::serve(listener, tls, move |path, local| {
+                pages.get(address, local, path)
             }));
         }
         Ok(Self {
@@ -163,9 +173,17 @@ fn install(settings: &TelemetrySettings, domain: &TrustDomain) -> anyhow::Result
 }
 
 impl Pages {
-    fn get(self: &Arc<Self>, address: SocketAddr, path: &str) -> Option<BoxFuture<'static, Page>> {
+    /// `address` is that of the listener, and `local` the one that the client has called.
+    fn get(
+        self: &Arc<Self>,
+        address: SocketAddr,
+        local: SocketAddr,
+        path: &str,
+    ) -> Option<BoxFuture<'static, Page>> {
         let settings = &self.settings;
-        let has_health = settings.health_address == Some(address);
+        let has_health = settings
+            .health_address
+            .is_some_and(|health| health == address || chancery_config::receives(health, local));
         let page = if path == "/metrics" && settings.metrics_address == Some(address) {
             Page::metrics(self.metrics(self.metrics.as_ref()?))
         } else if has_health && path == settings.ready_path {

@@ -71,17 +71,22 @@ impl<'de> Deserialize<'de> for HostPort {
 /// Why a program cannot listen on `address` if it also listens on `taken`, the value of the key
 /// `other`. The message follows the key of `address`.
 pub fn port_conflict(address: SocketAddr, other: &str, taken: SocketAddr) -> Option<String> {
-    // The IPv6 wildcard includes all IPv4 addresses.
-    let includes =
-        |a: IpAddr, b: IpAddr| a == b || a.is_unspecified() && (a.is_ipv6() || b.is_ipv4());
-    let (a, b) = (address.ip().to_canonical(), taken.ip().to_canonical());
     if address == taken {
         Some(format!("is the same as {other}; use another port"))
-    } else if address.port() == taken.port() && (includes(a, b) || includes(b, a)) {
+    } else if receives(address, taken) || receives(taken, address) {
         Some(format!("overlaps with {other} ({taken}); use another port"))
     } else {
         None
     }
+}
+
+/// Whether a listener on `listener` receives the connections to `address`.
+pub fn receives(listener: SocketAddr, address: SocketAddr) -> bool {
+    let own: IpAddr = listener.ip().to_canonical();
+    let other = address.ip().to_canonical();
+    // The IPv6 wildcard includes all IPv4 addresses.
+    listener.port() == address.port()
+        && (own == other || own.is_unspecified() && (own.is_ipv6() || other.is_ipv4()))
 }
 
 /// RFC 1123 §2.1 names, and the underscore that cluster DNS uses.

@@ -26,7 +26,7 @@ use std::path::Path;
 
 pub use digest::check_digest;
 pub use file::{ConfigFile, set as set_key};
-pub use host_port::{HostPort, port_conflict};
+pub use host_port::{HostPort, port_conflict, receives};
 pub use kind::{
     DAY, HOUR, Kind, MINUTE, SECOND, Type, absolute_path, address, addresses, bind, boolean,
     closest, duration, integer, one_of, other, path, ranges, tables, text, texts,

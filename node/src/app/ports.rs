@@ -23,6 +23,8 @@ pub(super) struct Ports {
     pub(super) status: Vec<(TcpListener, Endpoints)>,
     /// Trust bundle and OIDC discovery over HTTPS.
     pub(super) web: WebPorts,
+    /// Certificates for Istio's proxies.
+    pub(super) istio: Option<TcpPort>,
 }
 
 impl Ports {
@@ -30,6 +32,10 @@ impl Ports {
         Ok(Self {
             status: bind_status(config).await?,
             web: WebPorts::bind(config).await?,
+            istio: istio_address(config)
+                .map(TcpPort::bind)
+                .transpose()
+                .map_err(|e| bind_error("[istio] address", &e))?,
             agents: TcpPort::bind(config.api.address)
                 .map_err(|e| bind_error("[api] address", &e))?,
             peers: TcpPort::bind(config.peer.address)
@@ -40,6 +46,10 @@ impl Ports {
     }
 }
 
+fn istio_address(config: &Config) -> Option<SocketAddr> {
+    config.istio.as_ref()?.address
+}
+
 /// One listener for each address: health and metrics may share one.
 async fn bind_status(config: &Config) -> anyhow::Result<Vec<(TcpListener, Endpoints)>> {
     let mut wanted: BTreeMap<_, Endpoints> = BTreeMap::new();
@@ -47,7 +57,12 @@ async fn bind_status(config: &Config) -> anyhow::Result<Vec<(TcpListener, Endpoi
         wanted.entry(address).or_default().metrics = true;
     }
     if let Some(address) = config.health {
-        wanted.entry(address).or_default().health = Some(config.health_paths.clone());
+        let shared = config
+            .metrics
+            .filter(|metrics| chancery_config::receives(*metrics, address));
+        let endpoints = wanted.entry(shared.unwrap_or(address)).or_default();
+        endpoints.health = Some(config.health_paths.clone());
+        endpoints.health_only_at = shared.map(|_| address);
     }
     let mut listeners = Vec::new();
     for (address, endpoints) in wanted {
@@ -78,6 +93,7 @@ pub(super) fn check(config: &Config) -> Vec<Problem> {
         ("health.address", config.health),
         ("federation.bundle_endpoint.address", bundle),
         ("oidc.address", oidc),
+        ("istio.address", istio_address(config)),
     ];
     let unusable = |(key, address): (&str, Option<SocketAddr>)| {
         let error = TcpPort::bind(address?).err()?;

@@ -46,7 +46,7 @@ impl Health {
             let listener = TcpListener::bind(address).await;
             let listener = listener.with_context(|| format!("cannot listen on {address}"))?;
             let (live, ready) = (flags.live_path.clone(), flags.ready_path.clone());
-            server.spawn(http_pages::serve(listener, None, move |path| {
+            server.spawn(http_pages::serve(listener, None, move |path, _| {
                 let state = current.borrow();
                 let problem = match state.expires_at {
                     _ if path != ready && path != live => return None,

@@ -73,6 +73,27 @@ fn secrets_are_neither_shown_nor_passed_on() {
 }
 
 #[test]
+fn received_metrics_opens_the_port_only_with_the_inviters_protection() {
+    let received = |metrics: &str, port| {
+        let sent = values(&format!("metrics = {{ {metrics} }}")).for_joiner();
+        received_metrics(&sent, port).to_string()
+    };
+    let open = "address = '0.0.0.0:9100'";
+    assert_eq!(
+        received(open, None),
+        "[metrics]\naddress = \"0.0.0.0:9100\"\n"
+    );
+    assert!(received(open, Some(7)).contains("0.0.0.0:7"));
+    assert_eq!(received("address = '192.0.2.1:9100'", None), "");
+    let files = format!("{open}, tls = {{ cert_file = '/a', key_file = '/b' }}");
+    assert_eq!(received(&files, None), "");
+    let svids = format!(
+        "{open}, tls = {{ use_spire_svid = true, authorized_spiffe_ids = ['spiffe://example.org/p'] }}"
+    );
+    assert!(received(&svids, None).contains("spiffe://example.org/p"));
+}
+
+#[test]
 fn received_keys_of_a_node_are_dropped() {
     let sent = "data_dir = '/'\nplugins = [{ plugin_cmd = '/bin/sh' }]\n[node_attestors.aws_iid]\nsecret_access_key_file = '/etc/shadow'";
     assert_eq!(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use chancery_api::chancery::settings::v1::{OwnSettings, OwnValue, Setting};
-use chancery_server_config::values::{LISTENERS, METRICS_TLS_KEYS, listener_key};
+use chancery_server_config::values::{LISTENERS, METRICS_TLS_KEYS, is_on_network, listener_key};
 
 /// One item for each value of each key. A member that lacks a key, such as an older one, has no opinion on
 /// it. Defaults never differ: they can follow from a node's own keys or from its version.
@@ -67,6 +67,7 @@ pub(crate) fn differences(settings: &[Setting]) -> Vec<(String, String)> {
 /// Subjects and causes of `listener_missing`.
 pub(crate) fn missing_listeners(nodes: &BTreeMap<u64, OwnSettings>) -> Vec<(String, String)> {
     let mut missing = plain_metrics(nodes);
+    missing.extend(unreachable_metrics(nodes));
     for section in LISTENERS {
         let key = listener_key(section);
         let (with, without): (Vec<_>, Vec<_>) = nodes
@@ -89,6 +90,22 @@ pub(crate) fn missing_listeners(nodes: &BTreeMap<u64, OwnSettings>) -> Vec<(Stri
         }
     }
     missing
+}
+
+/// The members whose metrics no other machine can read, if that is possible for another member.
+fn unreachable_metrics(nodes: &BTreeMap<u64, OwnSettings>) -> Vec<(String, String)> {
+    let (with, without): (Vec<_>, Vec<_>) = nodes.iter().partition(|(_, own)| {
+        let address = own.values.get("metrics.address");
+        address.is_some_and(|address| is_on_network(&address.shown))
+    });
+    let problem = |(node, _): (&u64, _)| {
+        let (other, _) = with.first()?;
+        let cause = format!(
+            "node {node} has no [metrics] address that another machine can reach, but node {other} has one"
+        );
+        Some((format!("metrics of node {node}"), cause))
+    };
+    without.into_iter().filter_map(problem).collect()
 }
 
 /// The members that serve metrics in clear text, if another one uses TLS.

@@ -22,6 +22,8 @@ use zeroize::Zeroizing;
 use super::existing;
 
 const DEFAULT_PORT: u16 = 8081;
+/// From that port to the one for metrics and health checks.
+const METRICS_OFFSET: u16 = 2;
 const HEAD: &str = "# All keys: docs/reference/configuration.md. After a change on every server, run `chancery config reload`.\n";
 
 /// The comment above each line that begins with this.
@@ -33,7 +35,7 @@ const COMMENTS: [(&str, &str); 9] = [
     ("join_token_file =", "Read only while this server belongs to no cluster."),
     ("ca_ttl =", "Lifetime of each CA certificate. The cluster rotates them by itself."),
     ("[keys]", "Where the CA keys are. Full backups contain keys in files, but none of an HSM."),
-    ("[metrics]", "Plain HTTP: /metrics."),
+    ("[metrics]", "Plain HTTP: /metrics. For a Prometheus on another machine, listen on 0.0.0.0."),
     ("[health]", "Plain HTTP: /live and /ready."),
     ("enrolment_file =", "Attaches this department to its parent."),
 ];
@@ -66,15 +68,18 @@ impl Draft {
             read_table(&path)?
         } else {
             let mut own = of_node(machine, flags, offer)?;
-            merge(
-                &mut own,
-                flags
-                    .extra_config
-                    .as_deref()
-                    .map(read_table)
-                    .transpose()?
-                    .unwrap_or_default(),
-            );
+            let extra = flags
+                .extra_config
+                .as_deref()
+                .map(read_table)
+                .transpose()?
+                .unwrap_or_default();
+            if !extra.contains_key("metrics") {
+                let port = flags.port.map(|port| port + METRICS_OFFSET);
+                let settings = offer.settings.parse()?;
+                merge(&mut own, values::received_metrics(&settings, port));
+            }
+            merge(&mut own, extra);
             super::checks::named_files(machine, &own)?;
             let mut table = match offer.settings.as_str() {
                 "" => for_production(flags, offer),
@@ -257,8 +262,8 @@ pub(super) fn of_node(
         ("api.admin_socket", text(&machine.socket())),
         ("peer.address", at(bound, 1)),
         ("peer.advertise", advertised(1)),
-        ("metrics.address", at(local, 2)),
-        ("health.address", at(local, 2)),
+        ("metrics.address", at(local, METRICS_OFFSET)),
+        ("health.address", at(local, METRICS_OFFSET)),
         (
             "cluster.join_token_file",
             text(&machine.secret("join-token")),

@@ -1,7 +1,7 @@
 //! Adapts the settings of a full backup to this machine: addresses, folders and the token.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
@@ -23,12 +23,13 @@ const CREDENTIALS: [(&str, &str); 3] = [
     ("upstream.enrolment_file", "enrolment"),
     ("upstream.parent.join_token_file", "upstream-token"),
 ];
-const LISTENERS: [&str; 6] = [
+const LISTENERS: [&str; 7] = [
     "api",
     "peer",
     "metrics",
     "health",
     "oidc",
+    "istio",
     "federation.bundle_endpoint",
 ];
 
@@ -181,7 +182,9 @@ fn addresses(table: &mut Table, old: &Table, own: &Table, has_port: bool) {
         if let Some(new) = new.or(bound(own, "api.address"))
             && (!is_portable || is_main && (new.ip().is_loopback() || new.is_ipv6()))
         {
-            address.set_ip(new.ip());
+            // Prometheus and load balancers could not reach the loopback address of a new configuration.
+            let own_ip = matches!(section, "metrics" | "health").then(|| advertised_ip(own));
+            address.set_ip(own_ip.flatten().unwrap_or(new.ip()));
         }
         set_key(table, &key, address.to_string().into());
     }
@@ -209,6 +212,14 @@ fn addresses(table: &mut Table, old: &Table, own: &Table, has_port: bool) {
     }
 }
 
+/// The address of this machine at which the other servers reach it.
+fn advertised_ip(own: &Table) -> Option<IpAddr> {
+    let addresses = get(own, "peer.advertise")?.to_socket_addrs().ok()?;
+    addresses
+        .map(|address| address.ip())
+        .find(|ip| UdpSocket::bind((*ip, 0)).is_ok())
+}
+
 fn get<'a>(table: &'a Table, key: &str) -> Option<&'a str> {
     match key.split_once('.') {
         Some((section, rest)) => get(table.get(section)?.as_table()?, rest),
@@ -226,6 +237,15 @@ fn remove(table: &mut Table, key: &str) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn addresses_of_metrics_on_the_old_machine_move_to_the_new_one() {
+        let old: Table = "metrics.address = '203.0.113.77:9100'".parse().unwrap();
+        let own = "metrics.address = '127.0.0.1:8083'\npeer.advertise = '127.0.0.9:8082'";
+        let mut new = old.clone();
+        addresses(&mut new, &old, &own.parse().unwrap(), false);
+        assert_eq!(get(&new, "metrics.address"), Some("127.0.0.9:9100"));
+    }
 
     #[test]
     fn addresses_on_a_new_machine_keep_the_ports_and_the_load_balancer() {
