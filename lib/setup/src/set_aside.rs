@@ -44,6 +44,27 @@ struct Move {
 }
 
 impl SetAside {
+    /// The configuration file that it would move.
+    ///
+    /// # Errors
+    /// As [`Machine::new`].
+    pub fn config_file(&self, program: Program) -> anyhow::Result<PathBuf> {
+        Ok(Machine::new(program, &self.flags(), &mut io::sink())?.config_file())
+    }
+
+    /// Whether it moves the files, instead of listing them.
+    pub fn is_confirmed(&self) -> bool {
+        self.yes
+    }
+
+    fn flags(&self) -> SetupFlags {
+        SetupFlags {
+            dir: self.dir.clone(),
+            dry_run: !self.yes,
+            wait: Duration::ZERO,
+        }
+    }
+
     /// # Errors
     /// `-yes` is missing, the program still runs, or a file cannot be moved.
     pub fn run(&self, program: Program, out: &mut dyn Write) -> anyhow::Result<()> {
@@ -60,12 +81,7 @@ impl SetAside {
         cache_of: fn(&Path) -> Vec<PathBuf>,
         out: &mut dyn Write,
     ) -> anyhow::Result<()> {
-        let flags = SetupFlags {
-            dir: self.dir.clone(),
-            dry_run: !self.yes,
-            wait: Duration::ZERO,
-        };
-        let mut machine = Machine::new(program, &flags, out)?;
+        let mut machine = Machine::new(program, &self.flags(), out)?;
         let data_dirs = paths(&machine, "data_dir", machine.data_dir());
         let _locks = self.yes.then(|| stop(&machine, &data_dirs)).transpose()?;
         let moves = plan(&machine, &data_dirs)?;
@@ -107,8 +123,21 @@ impl SetAside {
 }
 
 impl Machine<'_> {
-    /// The error for a machine that is not what the command asks for. It names the command that sets the old state aside.
+    /// The error for a machine that is not what the command asks for. It names the command that sets the old state aside,
+    /// unless that is the state of a healthy server.
     pub fn conflict(&self, difference: &str) -> anyhow::Error {
+        let is_healthy =
+            |socket: &PathBuf| socket.exists() && self.check_health(socket, &[]).is_ok();
+        if self.program == Program::Server
+            && paths(self, "api.admin_socket", self.socket())
+                .iter()
+                .any(is_healthy)
+        {
+            return anyhow!(
+                "{difference}.\nNothing was changed. This server is a healthy member of its cluster; see `chancery status`.\n\
+                 If that cluster no longer needs it, stop it, and repeat this command."
+            );
+        }
         let dir = self.dir.as_ref().map(|dir| {
             format!(
                 " -dir '{}'",

@@ -9,7 +9,9 @@ mod hsm;
 mod kubernetes;
 mod migrate;
 mod recover;
+mod reference;
 mod server;
+mod set_aside;
 mod setup;
 #[cfg(test)]
 mod tests;
@@ -29,7 +31,7 @@ pub fn run(verb: LocalVerb, host: &mut Host<'_>) -> anyhow::Result<()> {
         LocalVerb::ServerValidate(flags) => server::validate(flags, host),
         LocalVerb::Init(verb) => setup::init(&verb, host),
         LocalVerb::Join(verb) => setup::join(&verb, host),
-        LocalVerb::SetAside(verb) => verb.run(chancery_setup::Program::Server, host.stdout),
+        LocalVerb::SetAside(verb) => set_aside::run(&verb, host),
         LocalVerb::Dev(flags) => chancery_dev::run(&flags, host),
         LocalVerb::Console(verb) => chancery_console::run(verb, host),
         LocalVerb::ClusterInit(verb) => cluster::init(&verb, host),
@@ -47,6 +49,7 @@ pub fn run(verb: LocalVerb, host: &mut Host<'_>) -> anyhow::Result<()> {
         LocalVerb::K8sValidate(verb) => kubernetes::validate(&verb, host),
         LocalVerb::K8sCreateSecret(verb) => kubernetes::create_secret(&verb, host),
         LocalVerb::MigrateConfig(verb) => migrate::config(&verb, host),
+        LocalVerb::Reference(verb) => reference::print(verb.list, host),
     }
 }
 

@@ -79,7 +79,7 @@ files() {
     test ! -e elsewhere
     start new
     prints already restore backup.age -recoveryKeyFile key
-    refuses set-aside restore second/*.age -recoveryKeyFile key
+    refuses 'healthy member' restore second/*.age -recoveryKeyFile key
     signs_under before
     refuses locked at new x509 mint -spiffeID "$S/stolen"
     full new again
