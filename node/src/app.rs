@@ -11,6 +11,7 @@ mod ca_keys;
 mod catching_up;
 mod checks;
 mod cluster;
+mod config_file;
 mod data_dir;
 mod departments;
 #[cfg(feature = "faults")]
@@ -21,6 +22,7 @@ mod founding;
 mod heap;
 mod host;
 mod issuance;
+mod istio;
 mod joining;
 mod kubernetes;
 mod log_file;
@@ -109,12 +111,13 @@ const CONSENSUS_THREADS: usize = 1;
 
 /// Runs a server until SIGTERM or SIGINT, or until it cannot continue. `config` has passed
 /// `check_start`, which returned `warnings`. `commit` is what the program was built from, for the
-/// log. `load` reads the file again for `config reload`.
+/// log. `load` reads `config_file` again for `config reload`.
 ///
 /// # Errors
 /// What keeps the server from starting, or made it stop. The process must then exit non-zero.
 pub fn run(
     config: Config,
+    config_file: std::path::PathBuf,
     load: Load,
     warnings: &[Problem],
     commit: Option<&'static str>,
@@ -156,6 +159,7 @@ pub fn run(
 
     let process = Process {
         settings: OwnSettings::new(&config, load),
+        config_file,
         log,
         log_file: log_file.clone(),
         audit: audit.clone(),
@@ -184,6 +188,7 @@ pub fn run(
 /// What the process has before the server starts.
 struct Process {
     settings: Arc<OwnSettings>,
+    config_file: std::path::PathBuf,
     log: LogLevels,
     log_file: LogFile,
     audit: Audit,
@@ -204,6 +209,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     // Settings, lock and ports: next, so that a mistake is found before the node's state changes.
     let plan = formation_plan(&config)?;
     let attestor_files = read_attestor_files(&config)?;
+    let extra_roots = istio::read_extra_roots(&config)?;
     let lock = Arc::new(lock_data_dir(&config.data_dir)?);
     close_to_others(&config)?;
     let ports = Ports::bind(&config).await?;
@@ -294,6 +300,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
         upstream,
         driver,
         attestor_files,
+        extra_roots,
         verifier(&parts, &mut tasks)?,
     );
     if parent.is_some() {
@@ -303,6 +310,9 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
         ));
     }
     serve_web(&parts, ports.web, &api, &stop_api, &mut tasks)?;
+    if let Some(ca) = &api.istio {
+        istio::serve_istio(&parts, ca, ports.istio, &stop_api, &mut tasks);
+    }
     let admin = api.serve_admins(admin_port);
     log_admin_api(&parts, &mut tasks);
     let agents = api.serve_agents(&parts, ports.agents, stop_api.clone(), &mut tasks);

@@ -2,12 +2,12 @@
 
 use chancery_raft_store::Command;
 use chancery_raft_store::command::{
-    BeginRotation, Principal, PruneFormerEntries, RegisterLastingKey, RemoveStolenMember,
-    ReportStolenServer, SetHostGroup, SetParentToken, Vouch,
+    BeginRotation, ConfirmHsmBackup, Principal, PruneFormerEntries, RegisterLastingKey,
+    RemoveStolenMember, ReportStolenServer, SetHostGroup, SetParentToken, SetPresence, Vouch,
 };
 use chancery_raft_store::model::{
-    Agent, Child, Creator, Department, DownstreamMember, FormerEntry, HostGroup, Invitation,
-    JoinToken, Lock, Member, NameClaim, NodeToken, OwedRotation, PendingSvid, Person,
+    Agent, Child, Cluster, Creator, Department, DownstreamMember, FormerEntry, HostGroup,
+    Invitation, JoinToken, Lock, Member, NameClaim, NodeToken, OwedRotation, PendingSvid, Person,
     RetiredCluster, Rotations, Selector, SignIn,
 };
 
@@ -26,6 +26,11 @@ pub(crate) fn commands() -> Vec<Command> {
             path: "/g".into(),
             is_group: true,
         }),
+        Command::SetPresence(SetPresence {
+            sequences: vec![1, 2],
+            presence: 2,
+        }),
+        Command::ConfirmHsmBackup(ConfirmHsmBackup { up_to: 3 }),
         Command::PruneFormerEntries(PruneFormerEntries {
             keys: vec![vec![1]],
         }),
@@ -140,6 +145,20 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             "record-department-with-cluster-ids",
             message(Department {
                 cluster_ids: vec!["c".into()],
+                ..Default::default()
+            }),
+        ),
+        (
+            "record-agent-with-presence",
+            message(Agent {
+                presence: 2,
+                ..Default::default()
+            }),
+        ),
+        (
+            "record-cluster-with-hsm-backup",
+            message(Cluster {
+                hsm_backup_up_to: Some(3),
                 ..Default::default()
             }),
         ),

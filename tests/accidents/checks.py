@@ -84,7 +84,7 @@ class Checks:
     def _is_clean(self, machine):
         found = machine.conditions()
         if isinstance(machine, Server) and self.site.refused_hosts:
-            found = [c for c in found if c["name"] != "hosts_refused"]
+            found = [c for c in found if c["name"] not in ("hosts_refused", "hosts_silent")]
         if self.site.stolen_authorities:
             found = [c for c in found if c["name"] != COMPROMISED]
         text = "; ".join(f"{c['name']}: {c['cause']}" for c in found)

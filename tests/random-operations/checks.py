@@ -7,8 +7,8 @@ import time
 from world import TD, Failed, certificates, decode, eventually, fails, key_id, require
 
 SETTLE_SECONDS = 100
-# Conditions that say nothing about this test: it has no backup timer, its machine may be busy, and its disks do fill up.
-IGNORED = {"member_slow", "disk_slow", "full_backup_missing"}
+# Conditions that say nothing about this test: it has no backup timer and never backs up its HSM, its machine may be busy, and its disks do fill up.
+IGNORED = {"member_slow", "disk_slow", "full_backup_missing", "hsm_backup_missing"}
 
 
 class Checks:

@@ -423,6 +423,8 @@ pub fn cluster_status() -> StatusResponse {
         scope_left: Vec::new(),
         rotation_waits: Vec::new(),
         weak_defaults: Vec::new(),
+        failure_tolerance: None,
+        hsm_keys_without_backup: 0,
         leader_region: String::new(),
         upstream: None,
         outage_parts: [("freshness", 599), ("authority", 3_600)]

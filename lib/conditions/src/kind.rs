@@ -37,10 +37,21 @@ pub struct Kind {
     pub severity: Severity,
     /// When it is raised, for the docs and the alert.
     pub meaning: &'static str,
-    /// What to do.
+    /// What to do in general. A [`Finding`] has the remedy for one case.
     pub remedy: &'static str,
     /// The page that helps, relative to `docs/`.
     pub runbook: &'static str,
+}
+
+/// A condition with a remedy that was computed from the state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// What it is about; empty if the kind can occur only once.
+    pub subject: String,
+    /// What is wrong.
+    pub cause: String,
+    /// What to do in this case, with commands that can be run as they are.
+    pub remedy: String,
 }
 
 impl Kind {
@@ -67,6 +78,12 @@ impl Kind {
     pub fn replace(&'static self, found: impl IntoIterator<Item = (String, String)>) {
         let found = found.into_iter().collect();
         list::with(|list, now| list.replace(self, &found, now));
+    }
+
+    /// Lists exactly these findings for this kind.
+    pub fn replace_findings(&'static self, findings: impl IntoIterator<Item = Finding>) {
+        let findings = Vec::from_iter(findings);
+        list::with(|list, now| list.replace_findings(self, &findings, now));
     }
 
     /// Lists the condition until it is cleared, or has not been noted for [`NOTED_FOR`].

@@ -1,12 +1,13 @@
 //! The conditions of this process.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use chancery_base::environment::{Clock as _, SystemClock};
 
-use crate::Kind;
+use crate::{Finding, Kind};
 
 /// How long a noted condition stays after its last occurrence.
 pub const NOTED_FOR: Duration = Duration::from_secs(60);
@@ -28,6 +29,8 @@ pub struct Condition {
     pub subject: String,
     /// What is wrong.
     pub cause: String,
+    /// What to do: the remedy of its kind, unless one was computed for this case.
+    pub remedy: Cow<'static, str>,
     /// How long it has lasted. Measured on the boot clock, because the wall clock may be the cause.
     pub age: Duration,
 }
@@ -50,6 +53,7 @@ pub(crate) struct List(BTreeMap<&'static str, BTreeMap<String, Entry>>);
 struct Entry {
     kind: &'static Kind,
     cause: String,
+    remedy: Cow<'static, str>,
     since: Duration,
     /// When a noted condition ends.
     until: Option<Duration>,
@@ -82,6 +86,7 @@ impl List {
         let entry = Entry {
             kind,
             cause: shortened(cause).to_owned(),
+            remedy: kind.remedy.into(),
             since: earlier.map_or(now, |entry| entry.since),
             until: duration.map(|duration| now.saturating_add(duration)),
         };
@@ -108,6 +113,24 @@ impl List {
         }
     }
 
+    pub(crate) fn replace_findings(
+        &mut self,
+        kind: &'static Kind,
+        findings: &[Finding],
+        now: Duration,
+    ) {
+        let causes = findings
+            .iter()
+            .map(|finding| (finding.subject.clone(), finding.cause.clone()));
+        self.replace(kind, &causes.collect(), now);
+        let entries = self.0.entry(kind.name).or_default();
+        for finding in findings {
+            if let Some(entry) = entries.get_mut(shortened(&finding.subject)) {
+                entry.remedy = shortened(&finding.remedy).to_owned().into();
+            }
+        }
+    }
+
     fn report(&mut self, now: Duration) -> Vec<Condition> {
         let mut report = Vec::new();
         for entries in self.0.values_mut() {
@@ -116,6 +139,7 @@ impl List {
                 kind: entry.kind,
                 subject: subject.clone(),
                 cause: entry.cause.clone(),
+                remedy: entry.remedy.clone(),
                 age: now.saturating_sub(entry.since),
             });
             report.extend(conditions.by_ref().take(MAX_REPORTED));
@@ -198,6 +222,21 @@ mod tests {
         let found = ["y", "z"].map(|subject| (subject.to_owned(), "new".to_owned()));
         list.replace(&MILD, &found.into(), at(5));
         assert_eq!(report(&mut list, 5), ["x grave 5", "y new 5", "z new 0"]);
+    }
+
+    #[test]
+    fn replace_findings_reports_their_remedy_and_keeps_the_start() {
+        let mut list = List::default();
+        for (seconds, remedy) in [(0, "Start it."), (9, "Remove it.")] {
+            let finding = Finding {
+                subject: "x".into(),
+                cause: "down".into(),
+                remedy: remedy.into(),
+            };
+            list.replace_findings(&MILD, &[finding], at(seconds));
+            assert_eq!(list.report(at(seconds))[0].remedy, remedy);
+        }
+        assert_eq!(report(&mut list, 9), ["x down 9"]);
     }
 
     #[test]

@@ -72,6 +72,18 @@ impl Waiting {
     }
 }
 
+/// Most files with a recovery key that are remembered.
+const KEY_FILES_MAX: usize = 4;
+const PRIVATE_FOLDERS: [&str; 2] = ["/tmp", "/var/tmp"];
+
+/// Paths of the files in which commands have left or found a recovery key.
+#[derive(Default)]
+pub(crate) struct KeyFiles {
+    pub(crate) present: Vec<String>,
+    /// This process cannot find out whether they exist.
+    pub(crate) unseen: Vec<String>,
+}
+
 /// The folder. Methods fail if a file cannot be read or written.
 #[derive(Clone)]
 pub struct Folder {
@@ -125,15 +137,47 @@ impl Folder {
     /// Records that this file has the recovery key, so that the server can report it until it is gone.
     pub fn note_recovery_key_file(&self, file: &Path) -> anyhow::Result<()> {
         // A pipe has no such path.
-        file.canonicalize().map_or(Ok(()), |file| {
-            self.write(RECOVERY_KEY_PATH, file.as_os_str().as_bytes())
-        })
+        let Some(file) = file.canonicalize().ok().filter(|file| file.is_file()) else {
+            return Ok(());
+        };
+        let mut files = self.noted_key_files();
+        files.retain(|other| *other != file && other.is_file());
+        files.insert(0, file);
+        files.truncate(KEY_FILES_MAX);
+        let paths = Vec::from_iter(files.iter().map(|file| file.as_os_str().as_bytes()));
+        self.write(RECOVERY_KEY_PATH, &paths.join(&0))
     }
 
-    /// That file, while it exists in a folder that this process can see.
-    pub(crate) fn recovery_key_file(&self) -> Option<PathBuf> {
-        let path = PathBuf::from(OsStr::from_bytes(&self.read(RECOVERY_KEY_PATH).ok()??));
-        path.is_file().then_some(path)
+    /// What has become of those files.
+    pub(crate) fn recovery_key_files(&self) -> KeyFiles {
+        let mut files = KeyFiles::default();
+        for path in self.noted_key_files() {
+            let shown = path.display().to_string();
+            match path.metadata() {
+                Ok(found) if found.is_file() => files.present.push(shown),
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    files.unseen.push(shown);
+                }
+                // The package's service has empty folders of its own in their place.
+                Err(_)
+                    if PRIVATE_FOLDERS
+                        .iter()
+                        .any(|folder| path.starts_with(folder)) =>
+                {
+                    files.unseen.push(shown);
+                }
+                _ => {}
+            }
+        }
+        files
+    }
+
+    fn noted_key_files(&self) -> Vec<PathBuf> {
+        let paths = self.read(RECOVERY_KEY_PATH).ok().flatten();
+        paths.map_or_default(|paths| {
+            let paths = paths.split(|byte| *byte == 0);
+            paths.map(|path| OsStr::from_bytes(path).into()).collect()
+        })
     }
 
     /// Leaves a backup for the server to send, in place of those that it has not sent yet.

@@ -20,6 +20,7 @@ use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
 use crate::facts::Comparison;
+use crate::folder::KeyFiles;
 use crate::sender::Sent;
 use crate::store::Address;
 use crate::{Folder, LastFullBackup, WriterKey};
@@ -71,7 +72,7 @@ struct Seen {
     state_saved_at: Option<i64>,
     stored_backup_at: Option<i64>,
     has_unsent_backup: bool,
-    recovery_key_file: Option<PathBuf>,
+    key_files: KeyFiles,
 }
 
 impl Upkeep {
@@ -125,7 +126,9 @@ impl Upkeep {
             if let Some(at) = status.full_written_at.max(status.state_saved_at) {
                 chancery_telemetry::last_backup(at.unsigned_abs());
             }
-            let is_expected = self.is_packaged || seen.last.written_at.is_some();
+            // Without the package, the administrator has a day to set up backups.
+            let is_forgotten = due_since.elapsed().as_secs() > AGE_MAX_S;
+            let is_expected = self.is_packaged || seen.last.written_at.is_some() || is_forgotten;
             let overdue = due.filter(|_| is_expected && due_since.elapsed() > OVERDUE_AFTER);
             let problem = match self.fetch_newer_key(&status).await.and(seen.key) {
                 Err(error) => Some(format!("{error:#}")),
@@ -133,10 +136,10 @@ impl Upkeep {
             };
             let node = format!("node {}", self.state.consensus().me());
             FULL_BACKUP_MISSING.set(&node, problem.map(|problem| format!("{node}: {problem}")));
-            let left = seen.recovery_key_file;
+            let left = seen.key_files.present.join(" and ");
             RECOVERY_KEY_ON_SERVER.set(
                 &node,
-                left.map(|file| format!("{node} still has {}", file.display())),
+                (!left.is_empty()).then(|| format!("{node} still has {left}")),
             );
         }
     }
@@ -169,7 +172,7 @@ impl Upkeep {
                     .and_then(|(address, key)| Sent::load(&folder, &address, key).backup_at),
                 key: adopted.and(key),
                 last: folder.last(&cluster_id),
-                recovery_key_file: folder.recovery_key_file(),
+                key_files: folder.recovery_key_files(),
                 state_saved_at: std::fs::read_to_string(folder.data_dir.join("last-backup"))
                     .ok()
                     .and_then(|text| text.trim().parse().ok()),
@@ -206,6 +209,7 @@ impl Upkeep {
             lacks: seen.last.lacks.clone(),
             has_store: self.store.is_some(),
             stored_backup_at: seen.stored_backup_at,
+            unseen_key_files: seen.key_files.unseen.clone(),
         }
     }
 

@@ -7,6 +7,7 @@ use chancery_conditions::catalogue::members::MEMBER_DOWN;
 use chancery_conditions::{Kind, Severity};
 
 use super::member_conditions::{does_not_answer, subject};
+use super::remedies;
 use super::report::Answers;
 use super::status::Seen;
 
@@ -19,6 +20,7 @@ pub fn own(me: u64, now_unix_ms: i64) -> Vec<api::Condition> {
             let since_ms = now_unix_ms.saturating_sub(age_ms);
             api::Condition {
                 subject: condition.subject,
+                remedy: condition.remedy.into_owned(),
                 ..message(condition.kind, condition.cause, &me.to_string(), since_ms)
             }
         })
@@ -54,6 +56,11 @@ pub(super) fn of_cluster(
         .map(|c| c.subject.clone())
         .collect();
     all.retain(|c| c.name != MEMBER_DOWN.name || !absent.contains(&c.subject));
+    for condition in &mut all {
+        if let Some(remedy) = remedies::computed(condition, report) {
+            condition.remedy = remedy;
+        }
+    }
     all
 }
 

@@ -142,7 +142,7 @@ fn update_clocks(view: &View<'_>) {
     );
 }
 
-fn votes(role: &str) -> bool {
+pub(super) fn votes(role: &str) -> bool {
     role == "voter" || role == "leader"
 }
 

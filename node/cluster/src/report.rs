@@ -70,6 +70,7 @@ impl Members {
     pub fn update_conditions(&self, this: &dyn SelfStatus) {
         let answers = self.latest_answers();
         let report = self.report_with(this, &answers);
+        chancery_telemetry::failure_tolerance(report.failure_tolerance());
         let founding_peers = {
             let registry = self.consensus.registry().read();
             registry.cluster().founding_peers.len()
@@ -187,6 +188,11 @@ impl Members {
             .collect();
         api::StatusResponse {
             wrappable_keys: false,
+            failure_tolerance: Some(failure_tolerance(&members, leadership.leader.is_some())),
+            hsm_keys_without_backup: u32::try_from(
+                registry.authorities_without_hsm_backup().count(),
+            )
+            .unwrap_or(u32::MAX),
             cluster_id: consensus.cluster_id().to_owned(),
             trust_domain: registry.cluster().trust_domain.clone(),
             node_id: consensus.me().to_string(),
@@ -227,10 +233,62 @@ impl Members {
     }
 }
 
+/// How many more servers may fail, whichever they are, while a majority of the voters answers and a server issues.
+fn failure_tolerance(members: &[api::Member], has_leader: bool) -> u32 {
+    let voters = members.iter().filter(|m| member_conditions::votes(&m.role));
+    let majority = voters.clone().count() / 2 + 1;
+    let answering = voters.filter(|m| m.reachable).count();
+    let issuing = members
+        .iter()
+        .filter(|m| m.reachable && m.not_ready.is_empty())
+        .count();
+    let spare = answering
+        .saturating_sub(majority)
+        .min(issuing.saturating_sub(1));
+    match has_leader {
+        true => u32::try_from(spare).unwrap_or(u32::MAX),
+        false => 0,
+    }
+}
+
 fn wanted(member: &Member, founding_peers: &[String]) -> &'static str {
     match member.wanted() {
         MemberRole::Leaving => "leaving",
         _ if member.should_vote(founding_peers) => "voter",
         _ => "learner",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `v` is a voter, `d` one that is down, `n` one that does not issue, and `l` a learner.
+    fn tolerance(members: &str) -> u32 {
+        let member = |kind| api::Member {
+            role: if kind == 'l' { "learner" } else { "voter" }.into(),
+            reachable: kind != 'd',
+            not_ready: if kind == 'n' { "no key" } else { "" }.into(),
+            ..api::Member::default()
+        };
+        failure_tolerance(&Vec::from_iter(members.chars().map(member)), true)
+    }
+
+    #[test]
+    fn failure_tolerance_needs_a_majority_and_a_server_that_issues() {
+        for (members, expected) in [
+            ("v", 0),
+            ("vvl", 0),
+            ("vvv", 1),
+            ("vvdl", 0),
+            ("vdd", 0),
+            ("vvn", 1),
+            ("vnn", 0),
+            ("vvvv", 1),
+            ("vvvvv", 2),
+            ("vvvvd", 1),
+        ] {
+            assert_eq!(tolerance(members), expected, "{members}");
+        }
     }
 }

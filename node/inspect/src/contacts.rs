@@ -1,6 +1,6 @@
 //! When each agent last called this node, and whether it is connected.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,10 +9,12 @@ use std::time::Duration;
 use chancery_api::chancery::inspect::v1::{Contact, Host};
 use chancery_api::chancery::rotation::v1::HostBundle;
 use chancery_base::environment::Clock;
+use chancery_base::lock;
 use chancery_conditions::catalogue;
 use chancery_raft_store::model::Agent;
 
 use crate::RefusedHosts;
+use crate::host_conditions::UnhealthyHosts;
 
 /// An agent that has not called for this long is forgotten.
 const KEPT: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -31,6 +33,9 @@ pub struct Contacts {
     /// By the hash of the agent's path, so that a call allocates nothing.
     agents: Arc<Mutex<HashMap<u64, Seen>>>,
     refused: RefusedHosts,
+    unhealthy: UnhealthyHosts,
+    /// Hosts that have connected, disconnected or shut down, by sequence. The value says whether they have connected.
+    changed: Arc<Mutex<BTreeMap<u64, bool>>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -56,6 +61,8 @@ pub struct OpenContact {
     key: u64,
     /// Of the call that opened the stream.
     address: Option<IpAddr>,
+    /// The sequence of the agent, if it is a host's.
+    host: Option<u64>,
 }
 
 impl Contacts {
@@ -67,6 +74,8 @@ impl Contacts {
             clock,
             hasher: RandomState::new(),
             agents: Arc::default(),
+            unhealthy: UnhealthyHosts::default(),
+            changed: Arc::default(),
         }
     }
 
@@ -84,11 +93,23 @@ impl Contacts {
         }
     }
 
-    /// Notes that the agent with this path shuts down on request.
-    pub fn note_stop(&self, path: &str) {
-        if let Some(seen) = self.agents().get_mut(&self.hasher.hash_one(path)) {
+    /// Notes that an agent shuts down on request.
+    pub fn note_stop(&self, agent: &Agent) {
+        let key = self.hasher.hash_one(agent.path.as_str());
+        if let Some(seen) = self.agents().get_mut(&key) {
             seen.has_stopped = true;
         }
+        self.unhealthy.forget(agent.sequence);
+        lock(&self.changed).entry(agent.sequence).or_default();
+    }
+
+    /// The hosts that have connected (`true`), or only disconnected or shut down, since the last call.
+    pub(crate) fn take_changed(&self) -> BTreeMap<u64, bool> {
+        std::mem::take(&mut lock(&self.changed))
+    }
+
+    pub(crate) fn unhealthy(&self) -> &UnhealthyHosts {
+        &self.unhealthy
     }
 
     /// Notes that the agent with this path receives the trust bundle with this sequence number.
@@ -146,6 +167,7 @@ impl Contacts {
             contacts,
             key,
             address: seen.address,
+            host: None,
         }
     }
 
@@ -200,6 +222,13 @@ impl Contacts {
 }
 
 impl OpenContact {
+    /// Notes that this is the stream of the host with this sequence. The cluster then expects the host to stay
+    /// connected until it shuts down.
+    pub fn set_host(&mut self, sequence: u64) {
+        self.host = Some(sequence);
+        lock(&self.contacts.changed).insert(sequence, true);
+    }
+
     /// Notes that the agent has confirmed the trust bundle with this sequence number.
     pub fn confirm_bundle(&self, sequence: u64) {
         if let Some(seen) = self.contacts.agents().get_mut(&self.key) {
@@ -223,6 +252,11 @@ impl OpenContact {
             // A clone of this host may have called from another address since.
             seen.address = self.address.or(seen.address);
         }
+        if let Some(sequence) = self.host {
+            let names = &conditions[..conditions.len().min(CONDITIONS_MAX)];
+            let now = self.contacts.now();
+            self.contacts.unhealthy.note(sequence, names, now);
+        }
     }
 }
 
@@ -237,8 +271,14 @@ fn condition_names() -> impl Iterator<Item = (u64, &'static str)> {
 impl Drop for OpenContact {
     fn drop(&mut self) {
         let now = self.contacts.now();
+        let mut is_last = false;
         if let Some(seen) = self.contacts.agents().get_mut(&self.key) {
             (seen.at, seen.streams) = (now, seen.streams - 1);
+            is_last = seen.streams == 0;
+        }
+        if let Some(sequence) = self.host.filter(|_| is_last) {
+            self.contacts.unhealthy.note_disconnect(sequence, now);
+            lock(&self.contacts.changed).entry(sequence).or_default();
         }
     }
 }

@@ -5,7 +5,7 @@
 //! | [`search`] | finds entries and agents by a text |
 //! | [`hosts`] | agents with their contacts, and the filters for them |
 //! | [`host_names`] | the name of a host, and the host with a name |
-//! | `host_conditions` | reports hosts that are refused or have vanished |
+//! | `host_conditions` | reports hosts that are refused, silent or unhealthy |
 //! | `holder_names` | what people call the holders of SVIDs |
 //! | [`explain`] | why a process on an agent has an identity, or none |
 //! | [`disruption`] | the legitimate users that a lock or a rotation interrupts |
@@ -14,7 +14,7 @@
 //! | `activity` | this node's rates of the last five minutes |
 //! | `reports` | collects both from all members |
 //!
-//! Nothing here is replicated, and no authorization depends on it.
+//! Only the presence of hosts is replicated, and no authorization depends on anything here.
 
 mod activity;
 mod contacts;

@@ -77,6 +77,7 @@ impl Reports {
         tokio::join!(
             self.sample(),
             crate::host_conditions::watch(&self.state, &self),
+            crate::host_conditions::silent::watch(&self.state, &self),
             crate::host_conditions::too_old::watch(&self.state)
         );
     }

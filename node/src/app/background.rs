@@ -114,6 +114,9 @@ pub(super) fn spawn_rotations(
         settings: Settings {
             refresh_hint: config.web.refresh_hint(),
             bundle_sync_seconds: config.kubernetes.bundle_sync_seconds,
+            proxy_seconds: config.proxy_seconds(),
+            has_moving_mesh: (config.istio.as_ref())
+                .is_some_and(|istio| istio.extra_roots_file.is_some()),
             key_cache_seconds: config.web.key_cache_seconds(),
             return_within: config.agents.return_within,
             // The chart mounts it from a Secret.
@@ -171,6 +174,11 @@ pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
     tasks.spawn(parts.reports.clone().run());
     tasks.spawn(parts.settings.clone().compare());
     tasks.spawn(Arc::clone(&parts.settings.own).watch_files());
+    tasks.spawn(super::config_file::watch(
+        parts.process.config_file.clone(),
+        Arc::clone(&parts.settings.own),
+        cluster.state.consensus().me(),
+    ));
     tasks.spawn(super::own_files::watch_keys(config.clone()));
     #[cfg(target_env = "gnu")]
     tasks.spawn(super::heap::keep_trimmed());

@@ -76,6 +76,20 @@ pub(crate) fn check_all(config: &Config) -> Result<(), Vec<Problem>> {
     }
 }
 
+/// What the next start of a running member finds after [`check_start`]: addresses that cannot be used, and a data
+/// directory that does not fit.
+pub(super) fn check_restart(config: &Config) -> Vec<Problem> {
+    let mut problems = ports::check(config);
+    let error = check_record(config).err();
+    problems.extend(error.map(|error| Problem::new("data_dir", chain(&*error))));
+    if !is_member(config) {
+        let folder = config.data_dir.display();
+        let text = format!("{folder} does not have the data of this server");
+        problems.push(Problem::new("data_dir", text));
+    }
+    problems
+}
+
 fn is_member(config: &Config) -> bool {
     let record = IdentityRecord::load(&config.data_dir);
     record.is_ok_and(|record| record.is_some_and(|record| record.node_id != 0))

@@ -19,6 +19,7 @@ use crate::app;
 pub(super) fn run(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Result<()> {
     let (config, warnings) = checked(flags.clone(), host)?;
     let is_spire_server = host.is_spire_server;
+    let file = flags.config.clone();
     let load = move || {
         Host::with_process(None, |host| {
             host.is_spire_server = is_spire_server;
@@ -27,7 +28,7 @@ pub(super) fn run(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Result<()>
                 .map_err(|error| first_lines(&error))
         })
     };
-    app::run(config, Box::new(load), &warnings, host.commit)
+    app::run(config, file, Box::new(load), &warnings, host.commit)
 }
 
 /// The configuration, if a server can start with it, and warnings.

@@ -72,7 +72,8 @@ impl ConditionGauges {
         }
         for kind in catalogue::of_server() {
             let is_listed = listed.contains(&kind.name);
-            gauge!(names::CONDITION, "name" => kind.name).set(u8::from(is_listed));
+            gauge!(names::CONDITION, "name" => kind.name, "severity" => kind.severity.as_str())
+                .set(u8::from(is_listed));
         }
         self.listed = Some(listed);
     }
@@ -124,7 +125,7 @@ pub fn signing_refused(class: &'static str) {
     counter!(names::SIGNING_REFUSED, "class" => class).increment(1);
 }
 
-/// Counts identities of a swarm; `how` is `minted`, `renewed` or `exchanged`.
+/// Counts identities of a swarm; `how` is `minted`, `renewed`, `extended` or `exchanged`.
 pub fn swarm_identities(swarm: &str, how: &'static str, count: u64) {
     counter!(names::SWARM_IDENTITIES, "swarm" => swarm.to_owned(), "how" => how).increment(count);
 }
@@ -142,6 +143,12 @@ pub fn token_request(result: &'static str) {
 /// Counts a request with the token of a platform; `result` is `ok` or the error.
 pub fn platform_request(platform: &str, result: &'static str) {
     counter!(names::PLATFORM_REQUESTS, "platform" => platform.to_owned(), "result" => result)
+        .increment(1);
+}
+
+/// Counts a request of an Istio proxy; `result` is the name of its gRPC code.
+pub fn istio_request(cluster: &str, result: &'static str) {
+    counter!(names::ISTIO_REQUESTS, "cluster" => cluster.to_owned(), "result" => result)
         .increment(1);
 }
 
@@ -255,6 +262,22 @@ pub fn voters(voters: Voters) {
     gauge!(names::VOTERS).set(approximate(voters.now as u64));
     gauge!(names::VOTERS_EXPECTED).set(approximate(voters.expected as u64));
     gauge!(names::VOTERS_REACHABLE).set(approximate(voters.reachable as u64));
+}
+
+/// Sets how many more servers may fail.
+pub fn failure_tolerance(servers: u32) {
+    gauge!(names::FAILURE_TOLERANCE).set(servers);
+}
+
+/// Sets the number of the cluster's hosts, and of those that are silent.
+pub fn hosts(all: usize, silent: usize) {
+    gauge!(names::HOSTS).set(approximate(all as u64));
+    gauge!(names::HOSTS_SILENT).set(approximate(silent as u64));
+}
+
+/// Sets the number of hosts that report a critical condition or a wrong clock to this node.
+pub fn unhealthy_hosts(count: usize) {
+    gauge!(names::HOSTS_UNHEALTHY).set(approximate(count as u64));
 }
 
 /// Sets the time for which this node can issue without the others, by cause, the earliest first.

@@ -8,7 +8,7 @@ use crate::command::{
     ActivateAgents, AgentPath, AttestAgent, CreateJoinToken, ImportBan, NoteHolders, Outcome,
     PruneAgents, PruneJoinTokens, Refusal, RenewAgent, SetAgentVersion,
 };
-use crate::model::{Agent, Entry, JoinToken, PendingSvid, TokenUse};
+use crate::model::{Agent, Entry, JoinToken, PendingSvid, Presence, TokenUse};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -158,6 +158,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     let mut selectors = command.selectors.clone();
     selectors.sort();
     selectors.dedup();
+    let presence = existing.as_ref().map_or(0, |agent| agent.presence);
     let (sequence, agent_version) = match existing {
         Some(agent) => (agent.sequence, agent.agent_version),
         None => (txn.next_sequence()?, String::new()),
@@ -179,6 +180,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         member,
         machine: name.map(|claim| claim.machine).unwrap_or_default(),
         lasting_key: Vec::new(),
+        presence,
         locked: false,
         token_use: (!command.key_sha256.is_empty()).then(|| TokenUse {
             key_sha256: command.key_sha256.clone(),
@@ -454,6 +456,10 @@ pub(super) fn set_version(txn: &mut Txn<'_>, command: &SetAgentVersion) -> Rulin
     };
     if agent.agent_version != command.version {
         agent.agent_version.clone_from(&command.version);
+        // SPIRE's agent has taken over the identity, and never reports a shutdown.
+        if !command.version.starts_with("chancery-") {
+            agent.set_presence(Presence::NotExpected);
+        }
         txn.put_agent(&agent);
     }
     Ok(Ok(Outcome::default()))

@@ -6,8 +6,8 @@
 
 use super::{Ruling, bundle, issuance, scope, upstream};
 use crate::command::{
-    AbandonKey, AdoptKeys, AuthorityName, BeginKey, InheritAuthority, MarkCompromised, Outcome,
-    ProveAuthority, PruneAuthorities, RecordAuthority, Refusal,
+    AbandonKey, AdoptKeys, AuthorityName, BeginKey, ConfirmHsmBackup, InheritAuthority,
+    MarkCompromised, Outcome, ProveAuthority, PruneAuthorities, RecordAuthority, Refusal,
 };
 use crate::feed::ChangeKind;
 use crate::model::{
@@ -377,6 +377,12 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneAuthorities) -> Ruling {
         txn.bundle_changed()?;
     }
     Ok(Ok(outcome))
+}
+
+/// A lower sequence than before counts too, so that an administrator can correct a mistake.
+pub(super) fn confirm_hsm_backup(txn: &mut Txn<'_>, command: ConfirmHsmBackup) -> Ruling {
+    txn.change_cluster(|cluster| cluster.hsm_backup_up_to = Some(command.up_to))?;
+    Ok(Ok(Outcome::default()))
 }
 
 /// Marks the keys of past epochs as this cluster's. Idempotent.

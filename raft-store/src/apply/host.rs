@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use super::agent::{self, token_of_parent};
 use super::{Ruling, invitation};
-use crate::command::{AgentPath, AttestAgent, Outcome, PruneFormerEntries, Refusal, SetHostGroup};
+use crate::command::{
+    AgentPath, AttestAgent, Outcome, PruneFormerEntries, Refusal, SetHostGroup, SetPresence,
+};
 use crate::feed::ChangeKind;
 use crate::model::{
     Agent, Entry, FormerEntry, Invited, Lock, NameClaim, Naming, OriginKind, Selector,
@@ -129,6 +131,18 @@ pub(super) fn set_group(txn: &mut Txn<'_>, command: &SetHostGroup) -> Ruling {
         return Ok(Err(Refusal::NotFound));
     }
     txn.set_host_group(&command.path, command.is_group);
+    Ok(Ok(Outcome::default()))
+}
+
+pub(super) fn set_presence(txn: &mut Txn<'_>, command: &SetPresence) -> Ruling {
+    for sequence in &command.sequences {
+        if let Some(mut agent) = txn.agent_by_sequence(*sequence)?
+            && agent.presence() != command.presence()
+        {
+            agent.set_presence(command.presence());
+            txn.put_agent(&agent);
+        }
+    }
     Ok(Ok(Outcome::default()))
 }
 

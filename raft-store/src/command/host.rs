@@ -2,6 +2,8 @@
 
 use prost::Message;
 
+use crate::model::Presence;
+
 /// See [`super::Command::SetHostGroup`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SetHostGroup {
@@ -33,4 +35,15 @@ pub struct RegisterLastingKey {
     /// Decimal serial of the SVID with which the agent has called. It must be on record.
     #[prost(string, tag = "3")]
     pub caller_serial: String,
+}
+
+/// See [`super::Command::SetPresence`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SetPresence {
+    /// Insertion sequences of the agents. Unknown ones are skipped.
+    #[prost(uint64, repeated, tag = "1")]
+    pub sequences: Vec<u64>,
+    /// Their presence from now on.
+    #[prost(enumeration = "Presence", tag = "2")]
+    pub presence: i32,
 }

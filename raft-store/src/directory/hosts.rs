@@ -17,6 +17,8 @@ pub(super) struct Hosts {
     pub(super) automatic_entries: usize,
     /// Number of agents that are servers of downstream clusters.
     pub(super) servers: usize,
+    /// Sequences of the agents that are silent, and neither banned nor locked.
+    pub(super) silent: BTreeSet<u64>,
 }
 
 impl Hosts {
@@ -46,6 +48,11 @@ impl Directory {
     /// Number of agents, without the servers of downstream clusters.
     pub fn host_count(&self) -> usize {
         self.agent_count() - self.hosts.servers
+    }
+
+    /// Sequences of the hosts that are recorded as silent, without banned and locked ones.
+    pub fn silent_hosts(&self) -> &BTreeSet<u64> {
+        &self.hosts.silent
     }
 
     /// Number of entries, without the [automatic](crate::model::Entry::is_automatic) ones.

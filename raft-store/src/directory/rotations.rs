@@ -19,6 +19,19 @@ impl Directory {
         self.authorities.values()
     }
 
+    /// The authorities that sign or will sign with a key in an HSM that its last confirmed backup lacks. Keys that
+    /// last a week or less do not count, because nobody can back up each of them in time.
+    pub fn authorities_without_hsm_backup(&self) -> impl Iterator<Item = &Arc<Authority>> {
+        const WEEK: i64 = 7 * 86_400;
+        use crate::model::AuthorityStatus::{Active, Prepared};
+        self.all_authorities().filter(|a| {
+            a.backend == "pkcs11"
+                && matches!(a.status(), Prepared | Active)
+                && a.expires_at.saturating_sub(a.issued_at) > WEEK + 3_600
+                && Some(a.sequence) > self.cluster().hsm_backup_up_to
+        })
+    }
+
     /// Whether what this authority has signed gives no right, because its key may be stolen. Until an upgrade is
     /// finished, honest holders could not get their rights back, so it counts as before.
     pub fn is_stolen(&self, authority: &Authority) -> bool {

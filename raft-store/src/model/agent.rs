@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use prost::Message;
+use prost::{Enumeration, Message};
 
 use super::{Creator, DownstreamMember, NameClaim, Origin, Selector};
 
@@ -104,6 +104,21 @@ pub struct Agent {
     /// SHA-256 of the public key that it keeps across renewals; empty until it has registered one.
     #[prost(bytes = "vec", tag = "19")]
     pub lasting_key: Vec<u8>,
+    /// Whether its `chancery-agent` runs.
+    #[prost(enumeration = "Presence", tag = "20")]
+    pub presence: i32,
+}
+
+/// What the servers last recorded about a host's agent. It is only for reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum Presence {
+    /// Nobody expects it to call: it has shut down, or it cannot report a shutdown, as SPIRE's agent.
+    NotExpected = 0,
+    /// It has connected, and has not shut down since.
+    Running = 1,
+    /// It was running, and has lost contact.
+    Silent = 2,
 }
 
 /// The attestation that used a join token. Its response may be lost, so the same key may repeat it.

@@ -181,6 +181,9 @@ pub struct Cluster {
     /// Whether it was founded with the safe defaults of the configuration, which releases before 0.6.0 lacked.
     #[prost(bool, tag = "110")]
     pub has_safe_defaults: bool,
+    /// An administrator has confirmed a backup of the HSM with the keys of all authorities up to this insertion sequence.
+    #[prost(uint64, optional, tag = "111")]
+    pub hsm_backup_up_to: Option<u64>,
 }
 
 impl Cluster {

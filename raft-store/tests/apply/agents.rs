@@ -1,8 +1,9 @@
 //! Agents: attestation, renewal, bans.
 
 use chancery_raft_store::command::{
-    ActivateAgents, Activation, AttestAgent, ImportBan, RenewAgent, SetAgentVersion,
+    ActivateAgents, Activation, AttestAgent, ImportBan, RenewAgent, SetAgentVersion, SetPresence,
 };
+use chancery_raft_store::model::Presence;
 use chancery_raft_store::{Command, Refusal};
 
 use super::{AGENT, World, agent_path, attest, attestation, renew};
@@ -26,6 +27,28 @@ fn pending(world: &World) -> Vec<String> {
         .into_iter()
         .map(|p| p.serial)
         .collect()
+}
+
+#[test]
+fn set_presence_outlasts_an_attestation_until_spires_agent_takes_over() {
+    let mut world = World::new();
+    world.ok(attest(AGENT, "1"));
+    let sequence = world.agent(AGENT).unwrap().sequence;
+    world.ok(Command::SetPresence(SetPresence {
+        sequences: vec![sequence + 1, sequence],
+        presence: Presence::Silent.into(),
+    }));
+    world.ok(attest(AGENT, "2"));
+    for (version, presence) in [
+        ("chancery-0.6.0", Presence::Silent),
+        ("1.15.5", Presence::NotExpected),
+    ] {
+        world.ok(Command::SetAgentVersion(SetAgentVersion {
+            path: AGENT.into(),
+            version: version.into(),
+        }));
+        assert_eq!(world.agent(AGENT).unwrap().presence(), presence);
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Conditions in `cluster status`, `healthcheck` and the metrics.
 
+mod duties;
 mod hosts;
 mod log;
 mod remedies;
@@ -23,9 +24,9 @@ fn start(nodes: usize) -> anyhow::Result<Cluster> {
 }
 
 async fn until_gauge(node: &Node, name: &str, value: f64) -> anyhow::Result<()> {
-    let series = format!("chancery_condition{{name=\"{name}\"}}");
+    let series = format!("chancery_condition{{name=\"{name}\",");
     eventually(&series, LIMIT, || async {
-        Ok((metric(&node.metrics, |found| found == series)? == value).then_some(()))
+        Ok((metric(&node.metrics, |found| found.starts_with(&series))? == value).then_some(()))
     })
     .await
 }

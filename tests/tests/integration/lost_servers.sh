@@ -41,6 +41,7 @@ department() {
     eventually prints '"health": ?"unknown"' at 1 cluster children -output json
 
     prints 'chancery invite department shop' set_up 2 init -restore backups/*.age -recoveryKeyFile 2.recovery-key
+    rm 2.recovery-key
     launch 2
     eventually refuses upstream_failing at 2 status -check
     at 1 invite department shop | chancery join -dir 2

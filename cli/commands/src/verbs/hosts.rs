@@ -85,6 +85,9 @@ pub(crate) struct List {
     /// Only hosts that have not called a server for a minute
     #[arg(long)]
     offline: bool,
+    /// Only offline hosts whose chancery-agent has not shut down
+    #[arg(long)]
+    silent: bool,
     /// Only hosts whose chancery-agent is older than the server
     #[arg(long)]
     outdated: bool,
@@ -202,7 +205,9 @@ impl List {
                 page_token,
                 filter: Some(api::Filter {
                     department: self.department.clone().unwrap_or_default(),
-                    offline: self.offline,
+                    // Servers before 0.6.0 ignore `silent`.
+                    offline: self.offline || self.silent,
+                    silent: self.silent,
                     outdated: self.outdated,
                     locked_out_within: self.locked_out_within,
                     banned: self.banned,

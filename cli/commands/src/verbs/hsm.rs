@@ -3,6 +3,7 @@
 //! `init`, `check` and `bench` use the token directly, since it must be ready before the cluster's
 //! first start. The other verbs call a server.
 
+mod backup;
 mod keys;
 
 use chancery_admin_client::error::CliError;
@@ -51,6 +52,11 @@ pub(crate) enum Verb {
     /// It compares every key that this cluster needs with the replicated state. With -yes, `hsm
     /// keys -sweep` can then destroy orphans from before the restore.
     Adopt(keys::Adopt),
+    /// Records that you have backed up the HSM
+    ///
+    /// Chancery cannot see the backups that the HSM's own tool makes. `status` reports the CA keys that
+    /// are newer than the last one that you have confirmed.
+    ConfirmBackup(backup::ConfirmBackup),
 }
 
 /// `hsm retry`.
@@ -73,6 +79,7 @@ impl Verb {
             Verb::Bench(verb) => LocalVerb::HsmBench(verb).run(host, run_local),
             Verb::Keys(verb) => verb.run(host),
             Verb::Adopt(verb) => verb.run(host),
+            Verb::ConfirmBackup(verb) => verb.run(host),
             Verb::Retry(verb) => Session::run_on_one_node(&verb.common, host, async |session| {
                 verb.retry(session).await
             }),

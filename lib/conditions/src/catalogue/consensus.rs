@@ -8,7 +8,7 @@ kinds! {
     DATA_DIR_OUTDATED: "data_dir_outdated", Warning,
         meaning: "The data directory of a server is an older copy. The server neither votes nor issues until it has copied the state of another server.",
         remedy: "Start the servers that are down. If the other voters can never be a majority, run `chancery cluster recover` on the server with the newest data.",
-        runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-data-directory-is-an-older-copy";
+        runbook: "runbooks/change-members.md#the-data-directory-is-an-older-copy";
     TOO_MANY_OUTDATED: "too_many_outdated_nodes", Critical,
         meaning: "So many voters have an older copy of their data directory that the others do not form a majority. The cluster does not recover by itself.",
         remedy: "Stop all servers, and run `chancery cluster recover` on the server with the newest data.",
@@ -16,7 +16,7 @@ kinds! {
     CLUSTER_SET_BACK: "cluster_set_back", Warning,
         meaning: "An agent had received a later state than the cluster has: the cluster has lost confirmed writes. The agent has fetched the whole state again.",
         remedy: "Check whether the disks of a majority were restored. Repeat lost changes from the audit log, bans and revocations first.",
-        runbook: "runbooks/back-up-and-restore.md#if-the-disks-of-all-nodes-were-restored";
+        runbook: "runbooks/back-up-and-restore.md#if-the-disks-of-all-servers-were-restored";
     STATE_BEHIND: "state_behind", Warning,
         meaning: "The server has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other servers. On a follower, `/ready` fails too.",
         remedy: "Check the server's disk, its processor load, and its link to the leader.",
@@ -30,11 +30,11 @@ kinds! {
     DISK_STALLED: "disk_stalled", Warning,
         meaning: "A write to the disk of a server takes longer than twice the election timeout. The server leaves leadership to voters with faster disks.",
         remedy: "Check the disk of the data directory.",
-        runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-does-not-answer";
+        runbook: "runbooks/change-members.md#the-disk-does-not-answer";
     DISK_CHECK_FAILING: "disk_check_failing", Warning,
         meaning: "A server cannot measure the free space of its disk, or cannot create its reserve file.",
         remedy: "Check the file system and the permissions of the data directory.",
-        runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-is-full";
+        runbook: "runbooks/change-members.md#the-disk-is-full";
     FULL_BACKUP_MISSING: "full_backup_missing", Warning,
         meaning: "A server's last full backup failed or is incomplete, or the next one has been due for ten minutes.",
         remedy: "Correct the cause. The server then gets a new backup within minutes; with the package, `chancery-backup.timer` must be active for that.",
@@ -44,7 +44,7 @@ kinds! {
         remedy: "Check `backup.store`, the credentials and the store. The server tries again by itself.",
         runbook: "runbooks/back-up-and-restore.md#back-up";
     RECOVERY_KEY_ON_SERVER: "recovery_key_on_server", Critical,
-        meaning: "The file to which a command wrote the recovery key is still on a server. It would be lost with the server, and it lets a thief read the backups.",
+        meaning: "A file with the recovery key, which a command wrote or a restore read, is still on a server. It would be lost with the server, and it lets a thief read the backups.",
         remedy: "Store the key apart from the servers and their backups, and delete the file.",
         runbook: "runbooks/back-up-and-restore.md#back-up";
     BACKUP_FAILED: "backup_failed", Warning,

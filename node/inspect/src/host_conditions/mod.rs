@@ -1,11 +1,14 @@
-//! The conditions `hosts_refused`, `hosts_share_name`, `hosts_vanished` and `agents_too_old`.
+//! The conditions `hosts_refused`, `hosts_share_name`, `hosts_silent`, `hosts_unhealthy`, `hosts_vanished` and
+//! `agents_too_old`.
 //!
 //! A host may call any node, so each node asks all members for their contacts before it reports one
-//! as refused or vanished.
+//! as refused, silent or vanished.
 
 mod refused;
 mod shared_names;
+pub(crate) mod silent;
 pub(crate) mod too_old;
+mod unhealthy;
 mod vanished;
 
 use std::collections::BTreeMap;
@@ -15,10 +18,13 @@ use chancery_api::chancery::inspect::v1::{Contact, GetOwnReportRequest};
 use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::server::{HOSTS_REFUSED, HOSTS_SHARE_NAME, HOSTS_VANISHED};
+use chancery_department::sight::Sight;
 use chancery_raft_store::Directory;
 
 pub use self::refused::RefusedHosts;
+pub(crate) use self::unhealthy::UnhealthyHosts;
 use self::vanished::Fleet;
+use crate::host_names::host_name;
 use crate::{HolderNames, Reports};
 
 /// Seconds between two rounds.
@@ -40,6 +46,8 @@ pub(crate) async fn watch(state: &StateHandle, reports: &Reports) {
     let mut ticks = environment::ticks(&**state.consensus().clock(), Duration::from_secs(ROUND));
     loop {
         ticks.tick().await;
+        let now = state.consensus().clock().boottime().as_secs();
+        reports.contacts().unhealthy().report(&state.local(), now);
         HOSTS_SHARE_NAME.set("", shared_names.update(state).await);
         // Without a quorum agents have no streams, and this node may be the one that is cut off.
         if state.consensus().confirmed_leader().is_none() {
@@ -110,5 +118,34 @@ fn names(directory: &Directory, sequences: &[u64]) -> String {
     match sequences.len() - named.len() {
         0 => named.join(", "),
         more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
+/// Some of `count` hosts, by their names in `host list`.
+struct Named {
+    first: String,
+    /// The first ones, and the number of the others.
+    all: String,
+}
+
+impl Named {
+    /// `None` if there is no host.
+    fn of(
+        directory: &Directory,
+        sequences: impl Iterator<Item = u64>,
+        count: usize,
+    ) -> Option<Self> {
+        let names: Vec<_> = sequences
+            .take(NAMED_MAX)
+            .filter_map(|sequence| directory.agent_by_sequence(sequence))
+            .map(|agent| host_name(directory, &Sight::default(), &agent.path))
+            .collect();
+        Some(Self {
+            first: names.first()?.clone(),
+            all: match count.saturating_sub(names.len()) {
+                0 => names.join(", "),
+                more => format!("{} and {more} more", names.join(", ")),
+            },
+        })
     }
 }

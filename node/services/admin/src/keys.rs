@@ -14,7 +14,7 @@ use chancery_hsm::{KeyId, KeyListing, KeyRef, SignerError};
 use chancery_issuance::authority::CaKeys;
 use chancery_issuance::authority::ManualRotation;
 use chancery_issuance::authority::keys::{Known, LABELS, Owner, cluster_of};
-use chancery_raft_store::command::{AdoptKeys, Command};
+use chancery_raft_store::command::{AdoptKeys, Command, ConfirmHsmBackup};
 use chancery_raft_store::model::{Authority, AuthorityStatus};
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
@@ -161,6 +161,39 @@ impl Keys for KeysService {
             events::keys_adopted(permit.actor(), cluster_ids);
         }
         Ok(Response::new(api::AdoptResponse { matched }))
+    }
+
+    async fn confirm_backup(
+        &self,
+        request: Request<api::ConfirmBackupRequest>,
+    ) -> Result<Response<api::ConfirmBackupResponse>, Status> {
+        let permit = permit(&request)?;
+        self.state.ensure_latest().await?;
+        let id = &request.get_ref().authority_id;
+        let newest = self
+            .state
+            .local()
+            .all_authorities()
+            .filter(|a| a.backend == "pkcs11" && (id.is_empty() || a.id == *id))
+            .map(|a| a.sequence)
+            .max();
+        let up_to = newest.ok_or_else(|| match id.is_empty() {
+            true => Status::failed_precondition(
+                "no CA key is in an HSM; Chancery's full backups contain the keys in files",
+            ),
+            false => Status::not_found(
+                "no authority with this ID has its key in an HSM; `chancery localauthority list` shows the authorities",
+            ),
+        })?;
+        let command = Command::ConfirmHsmBackup(ConfirmHsmBackup { up_to });
+        let outcome = self.state.write(permit.actor(), command).await?;
+        outcome
+            .accepted()
+            .map_err(|refusal| status::refused(refusal, "backup"))?;
+        let left = self.state.local().authorities_without_hsm_backup().count();
+        Ok(Response::new(api::ConfirmBackupResponse {
+            keys_without_backup: u32::try_from(left).unwrap_or(u32::MAX),
+        }))
     }
 }
 

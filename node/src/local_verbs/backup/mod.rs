@@ -147,7 +147,9 @@ pub(super) fn restore(verb: &BackupRestore, host: &mut Host<'_>) -> anyhow::Resu
         return print_report(&restore.rehearse(&config)?, format, host);
     };
     key.map(|key| folder.set_key(&key)).transpose()?;
-    print_renewed(&restore.run(&config, lock, by)?, &config, format, host)
+    let renewed = restore.run(&config, lock, by)?;
+    recovery_key::note_files(&config, verb.recovery_key_file.as_ref(), &verb.restore)?;
+    print_renewed(&renewed, &config, format, host)
 }
 
 fn print_report(report: &ReplayReport, format: Format, host: &mut Host<'_>) -> anyhow::Result<()> {

@@ -171,6 +171,18 @@ pub(in crate::local_verbs) fn after_restore(
     Ok(Some(key))
 }
 
+/// Lets the server report the files with the keys of a restore or recovery until they are deleted.
+pub(in crate::local_verbs) fn note_files(
+    config: &Config,
+    file: Option<&PathBuf>,
+    flags: &RestoreFlags,
+) -> anyhow::Result<()> {
+    let folder = Folder::of(&config.data_dir);
+    file.into_iter()
+        .chain(&flags.new_recovery_key_file)
+        .try_for_each(|file| folder.note_recovery_key_file(file))
+}
+
 /// Writes a new key to a new file, or else into the returned text, which says what to do with it.
 pub(in crate::local_verbs) fn deliver(
     key: &RecoveryKey,

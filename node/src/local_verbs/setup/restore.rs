@@ -31,7 +31,7 @@ use crate::local_verbs::server::errors;
 
 const ORIGIN: &str = "the restored configuration (change keys with -extraConfig)";
 const AFTER_DRILL: &str = "\nThis is a drill. No host trusts this server, and it has no parent and no backups. Look at the state, for example with\n\
-    `chancery entry list`, and then remove the server with `chancery set-aside -yes`, and the same -dir if you gave one.";
+    `chancery entry list`, and then stop the server, and remove it with `chancery set-aside -yes`, and the same -dir if you gave one.";
 const NEXT: &str = "\nNext, repeat the locks and deletions from the time without a log. Then let expired hosts return, and invite two more servers:\n  \
     chancery agent allow-returns\n  chancery invite server -count 2";
 
@@ -190,6 +190,7 @@ pub(super) fn run(verb: &Init, file: &Path, host: &mut Host<'_>) -> anyhow::Resu
         key.map(|key| Folder::of(&config.data_dir).set_key(&key))
             .transpose()?;
         let begun = restore.run(&config, lock, by)?.begun;
+        recovery_key::note_files(&config, verb.node.recovery_key_file.as_ref(), &verb.checks)?;
         machine.say(&format!(
             "Restored cluster {} as cluster {}",
             begun.past.cluster_id, begun.cluster_id

@@ -108,7 +108,7 @@ impl Site {
                 .into_inner()
                 .conditions;
             // The simulated hosts of each round end with it, and the cluster rightly reports that.
-            conditions.retain(|condition| condition.name != "hosts_vanished");
+            conditions.retain(|found| !["hosts_silent", "hosts_vanished"].contains(&&*found.name));
             check_empty(socket, &conditions)?;
         }
         for Daemon { socket, .. } in &self.agents {

@@ -3,6 +3,8 @@
 use anyhow::{Context as _, ensure};
 use chancery_api::chancery::inspect::v1::SearchRequest;
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
+use chancery_api::chancery::watch::v1::SubscribeRequest;
+use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::spire::api::server::agent::v1::PostStatusRequest;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_client::attest::last_svid;
@@ -156,5 +158,27 @@ async fn contact_agent_ended_has_stopped_only_after_sigterm() -> anyhow::Result<
     contact(true).await?;
     host.kill()?;
     ensure!(!contact(false).await?.has_stopped);
+    Ok(())
+}
+
+/// The agent of 0.5.0 sets `without_bundles` in its notice.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn contact_notice_without_bundles_has_stopped() -> anyhow::Result<()> {
+    let cluster = start(1)?;
+    let node = &cluster.nodes()[0];
+    let notice = SubscribeRequest {
+        is_stopping: true,
+        without_bundles: true,
+        ..SubscribeRequest::default()
+    };
+    let agent = join(&cluster, "/old").await?;
+    WatchClient::new(agent.connect(&node.api).await?)
+        .subscribe(futures::stream::iter([notice]))
+        .await?;
+    let listed = InspectClient::new(connect_admin(&node.admin_socket).await?)
+        .list_hosts(SearchRequest::default())
+        .await?;
+    let contact = listed.get_ref().hosts.first().and_then(|host| host.contact);
+    ensure!(contact.is_some_and(|contact| contact.has_stopped));
     Ok(())
 }

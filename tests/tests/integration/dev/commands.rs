@@ -119,7 +119,7 @@ async fn status_is_short_and_then_names_each_problem() -> anyhow::Result<()> {
     );
 
     for (node, condition, command) in [
-        (2, "member_down", "chancery cluster update"),
+        (2, "member_down", "chancery invite server -replaces "),
         (1, "quorum_lost", "chancery cluster recover"),
     ] {
         signal(pid_of(&cluster["nodes"][node])?, Signal::KILL)?;

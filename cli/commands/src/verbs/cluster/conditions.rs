@@ -1,9 +1,12 @@
 //! The end of `cluster status`: that all is well, or what is wrong and what to do.
 
+use std::path::Path;
+
 use chancery_admin_client::paint::{Paint, Tone};
 use chancery_admin_client::text;
 use chancery_api::chancery::cluster::v1::{Condition, StatusResponse};
 use chancery_base::printable;
+use chancery_conditions::catalogue::consensus::RECOVERY_KEY_ON_SERVER;
 
 /// The last lines of the output.
 pub(super) fn verdict(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
@@ -31,6 +34,31 @@ pub(super) fn is_well(status: &StatusResponse) -> bool {
         && status.ready
         && status.leader.is_some()
         && status.conditions.is_empty()
+}
+
+/// For a command on the server's machine. It can see folders such as /root, which the package hides from the server.
+pub(super) fn add_recovery_keys(status: &mut StatusResponse, now_unix_s: i64) {
+    let kind = &RECOVERY_KEY_ON_SERVER;
+    let node = format!("node {}", status.node_id);
+    let own = status.members.iter().filter(|m| m.id == status.node_id);
+    let files = own
+        .flat_map(|member| &member.backup)
+        .flat_map(|backup| &backup.unseen_key_files);
+    for file in files.filter(|file| Path::new(file).is_file()) {
+        let cause = format!("{node} still has {file}");
+        status.advice.insert(0, format!("{cause}. {}", kind.remedy));
+        let condition = Condition {
+            name: kind.name.into(),
+            severity: kind.severity.as_str().into(),
+            subject: node.clone(),
+            since: now_unix_s,
+            cause,
+            remedy: kind.remedy.into(),
+            runbook: format!("docs/{}", kind.runbook),
+            node_ids: vec![status.node_id.clone()],
+        };
+        status.conditions.insert(0, condition);
+    }
 }
 
 fn paragraph(condition: &Condition, now_unix_s: i64, paint: Paint) -> String {
@@ -86,6 +114,21 @@ mod tests {
   See docs/runbooks/change-members.md
 ";
         assert_eq!(verdict(&status, 1_060, Paint::Plain), expected);
+    }
+
+    #[test]
+    fn add_recovery_keys_names_only_existing_files_of_this_machine() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().display().to_string();
+        let mut status = cluster_status();
+        for member in &mut status.members {
+            member.backup.get_or_insert_default().unseen_key_files =
+                vec![path.clone(), format!("{path}.moved")];
+        }
+        add_recovery_keys(&mut status, 0);
+        let causes = Vec::from_iter(status.conditions.iter().map(|found| found.cause.clone()));
+        assert_eq!(causes, [format!("node 2 still has {path}")]);
+        assert_eq!(status.advice.len(), 1);
     }
 
     #[test]

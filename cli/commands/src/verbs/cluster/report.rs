@@ -39,6 +39,8 @@ pub(super) struct Report<'a> {
     upstream: Option<UpstreamReport<'a>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     wrappable_keys: bool,
+    failure_tolerance: Option<u32>,
+    hsm_keys_without_backup: u32,
 }
 
 #[derive(Debug, Serialize)]
@@ -137,6 +139,8 @@ impl<'a> From<&'a StatusResponse> for Report<'a> {
             rotation_waits: &status.rotation_waits,
             weak_defaults: &status.weak_defaults,
             wrappable_keys: status.wrappable_keys,
+            failure_tolerance: status.failure_tolerance,
+            hsm_keys_without_backup: status.hsm_keys_without_backup,
             upstream: status.upstream.as_ref().map(|upstream| UpstreamReport {
                 chain_limits: &upstream.chain_limits,
                 kind: &upstream.kind,
@@ -234,7 +238,7 @@ mod tests {
              \"expires_at\":1552410266,\"kind\":\"x509\",\"node_id\":null,\"status\":\"active\"}],\
              \"authority_scope\":\"shared\",\
              \"clock_offset_ms\":-3,\"cluster_clock_ms\":1552406666000,\
-             \"cluster_id\":\"c-1\",\"conditions\":[],\"feature_level\":1,\"freshness_ms\":12,\"issuance_mode\":\"direct\",\"leader\":\"1\",\"leader_region\":null,\
+             \"cluster_id\":\"c-1\",\"conditions\":[],\"failure_tolerance\":null,\"feature_level\":1,\"freshness_ms\":12,\"hsm_keys_without_backup\":0,\"issuance_mode\":\"direct\",\"leader\":\"1\",\"leader_region\":null,\
              \"members\":[{\"api\":\"one:8081\",\"applied_index\":1042,\"auto_promote\":false,\"boot\":2,\"clock_skew_ms\":0,\
              \"id\":\"1\",\"key_backend\":\"pkcs11\",\"not_ready\":null,\"peer\":\"one:8082\",\"reachable\":true,\
              \"region\":null,\"replaces\":null,\"role\":\"leader\",\"shortfall\":null,\"state_digest\":\"abcdef0123456789\",\"version\":\"0.1.0\",\

@@ -3,6 +3,7 @@
 
 mod chain;
 mod compromised;
+mod duties;
 mod expired;
 mod file_keys;
 mod partners;
@@ -12,7 +13,8 @@ use std::time::Duration;
 
 use chancery_base::environment::next_tick;
 use chancery_conditions::catalogue::authorities::{
-    AUTHORITIES_EXPIRED, AUTHORITY_COMPROMISED, FILE_KEYS_TRUSTED, PARTNERS_LEARN_LATE,
+    AUTHORITIES_EXPIRED, AUTHORITY_COMPROMISED, FILE_KEYS_TRUSTED, HSM_BACKUP_MISSING,
+    PARTNERS_LEARN_LATE, TAINTED_AUTHORITY_TRUSTED,
 };
 
 use self::compromised::NameHolders;
@@ -57,6 +59,9 @@ async fn watch_state(issuer: &Issuer, refresh_hint: Option<Duration>, name: Name
         new.extend(stolen.update(boottime, unfinished.map(|cause| (String::new(), cause))));
         let moving = file_keys::cause(issuer, now);
         new.extend(from_files.update(boottime, moving.map(|cause| (String::new(), cause))));
+        let running = issuer.state().cluster_time().running();
+        HSM_BACKUP_MISSING.replace_findings(duties::hsm_backup(&issuer.state().local(), running));
+        TAINTED_AUTHORITY_TRUSTED.replace_findings(duties::tainted(&issuer.state().local(), now));
         for cause in new {
             tracing::warn!("{cause}");
         }

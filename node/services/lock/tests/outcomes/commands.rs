@@ -108,6 +108,8 @@ pub(crate) fn meaning(command: &Command) -> Meaning {
         C::Found(_)
         | C::AnnounceMember(_)
         | C::SetAgentVersion(_)
+        | C::SetPresence(_)
+        | C::ConfirmHsmBackup(_)
         | C::BeginKey(_)
         | C::AbandonKey(_)
         | C::RecordAuthority(_)

@@ -143,6 +143,7 @@ mod tests {
             origin: None,
             downstream_keys: Vec::new(),
             lasting_key: Vec::new(),
+            presence: 0,
             machine: Vec::new(),
         }
     }

@@ -131,8 +131,13 @@ impl Watch for WatchService {
         let mut first = first.ok_or_else(|| {
             Status::invalid_argument("the stream was closed before the first request")
         })?;
+        // A server of a downstream cluster has conditions of its own.
+        let host = self.state.local().agent(&agent_path).cloned();
+        let host = host.filter(|agent| !agent.is_server());
         if first.is_stopping {
-            self.watches.contacts().note_stop(&agent_path);
+            if let Some(agent) = &host {
+                self.watches.contacts().note_stop(agent);
+            }
             return Ok(Response::new(Box::pin(futures::stream::empty())));
         }
         let state = &self.state;
@@ -153,11 +158,15 @@ impl Watch for WatchService {
             first.holds.clear();
         }
         // Opened before the state is read, so that no change in between is missed.
-        let stream = self.watches.open(&agent_path).ok_or_else(|| {
+        let mut stream = self.watches.open(&agent_path).ok_or_else(|| {
             Status::resource_exhausted(
                 "this agent has too many open streams that it does not read; close them",
             )
         })?;
+        // One that was attached by hand differs from a host only in this.
+        if let Some(agent) = host.filter(|_| !first.without_bundles) {
+            stream.contact.set_host(agent.sequence);
+        }
         let reporting = self.ledger.reporting(&agent_path);
         let cluster = self.known_cluster(&agent_path);
         let is_kept = first.accepts_heartbeats && self.rebalance.is_settled();
