@@ -130,6 +130,9 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: The last scheduled backup did not succeed.
+            description: Read the log of the last job of the CronJob {{ $name }}.
+            {{- if contains "://" .Values.monitoring.docsUrl }}
             runbook_url: {{ .Values.monitoring.docsUrl }}/runbooks/recovery-on-kubernetes.md#backups-of-the-state
+            {{- end }}
 {{- end }}
 {{- end }}

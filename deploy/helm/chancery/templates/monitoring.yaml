@@ -29,7 +29,12 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 {{ include "chancery.metadataWith" (list $server (pick $values "labels")) }}
-spec: {{- .Files.Get "files/alerts.yaml" | replace "runbook_url: docs" (print "runbook_url: " $values.docsUrl) | nindent 2 }}
+{{- $rules := .Files.Get "files/alerts.yaml" }}
+{{- if contains "://" $values.docsUrl }}
+spec: {{- $rules | replace "runbook_url: docs" (print "runbook_url: " (trimSuffix "/" $values.docsUrl)) | nindent 2 }}
+{{- else }}
+spec: {{- regexReplaceAll " *runbook_url: .*\n" $rules "" | nindent 2 }}
+{{- end }}
 {{- end }}
 {{- if $values.grafanaDashboard }}
 ---

@@ -4,9 +4,11 @@ use anyhow::ensure;
 use chancery_tests::example::Example;
 use serde_json::Value;
 
+const SECTION: &str = "guides/monitoring.md#an-agents-own-endpoints";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn monitoring_page_shows_health_log_level_state_and_metrics() -> anyhow::Result<()> {
-    let mut example = Example::start("monitoring", "").await?;
+    let mut example = Example::start(SECTION, "").await?;
     let uid = rustix::process::geteuid().as_raw();
     let entry = example.host.entry(&example.cluster, "/web", uid);
     example
