@@ -208,6 +208,15 @@ pub mod grpc {
     }
 }
 
+/// Istio's protocol for certificates.
+pub mod istio {
+    pub mod v1 {
+        pub mod auth {
+            tonic::include_proto!("istio.v1.auth");
+        }
+    }
+}
+
 /// SPIFFE's broker API.
 pub mod spiffe {
     pub mod broker {

@@ -31,6 +31,10 @@ const WATCH_SECONDS: u32 = 60;
 /// A connection that is silent for longer than a watch lasts is broken.
 const READ_LIMIT: Duration = Duration::from_secs(75);
 const KUBECONFIG_BYTES_MAX: usize = 1 << 20;
+const JSON: &str = "application/json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
+/// JSON is YAML too.
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
 /// The API server of one cluster. Cheap to clone; connects at the first request.
 #[derive(Clone)]
@@ -135,7 +139,7 @@ impl ApiServer {
     /// # Errors
     /// [`Error`].
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        response::json(self.call(Method::GET, path, None)).await
+        response::json(self.call(Method::GET, path, JSON, None)).await
     }
 
     /// Creates an object.
@@ -143,7 +147,7 @@ impl ApiServer {
     /// # Errors
     /// [`Error`].
     pub async fn post<T: DeserializeOwned>(&self, path: &str, object: &Value) -> Result<T, Error> {
-        response::json(self.call(Method::POST, path, Some(object))).await
+        response::json(self.call(Method::POST, path, JSON, Some(object))).await
     }
 
     /// Replaces an object. Fails if its `resourceVersion` is not the current one.
@@ -151,7 +155,7 @@ impl ApiServer {
     /// # Errors
     /// [`Error`].
     pub async fn put(&self, path: &str, object: &Value) -> Result<(), Error> {
-        let replaced = self.call(Method::PUT, path, Some(object));
+        let replaced = self.call(Method::PUT, path, JSON, Some(object));
         response::json::<IgnoredAny>(replaced).await.map(drop)
     }
 
@@ -161,7 +165,7 @@ impl ApiServer {
     /// [`Error`].
     pub async fn delete(&self, path: &str, uid: &str) -> Result<(), Error> {
         let options = serde_json::json!({ "preconditions": { "uid": uid } });
-        let deleted = self.call(Method::DELETE, path, Some(&options));
+        let deleted = self.call(Method::DELETE, path, JSON, Some(&options));
         response::json::<IgnoredAny>(deleted).await.map(drop)
     }
 
@@ -183,7 +187,18 @@ impl ApiServer {
         patch: &Value,
     ) -> Result<T, Error> {
         let path = format!("{path}?fieldManager=chancery");
-        response::json(self.call(Method::PATCH, &path, Some(patch))).await
+        response::json(self.call(Method::PATCH, &path, MERGE_PATCH, Some(patch))).await
+    }
+
+    /// Sets the given fields of an object, and creates it if it is missing (server-side apply). Unlike with
+    /// [`Self::post`], a role can limit that to one name.
+    ///
+    /// # Errors
+    /// [`Error`].
+    pub async fn apply(&self, path: &str, object: &Value) -> Result<(), Error> {
+        let path = format!("{path}?fieldManager=chancery&force=true");
+        let applied = self.call(Method::PATCH, &path, APPLY_PATCH, Some(object));
+        response::json::<IgnoredAny>(applied).await.map(drop)
     }
 
     /// Lists all objects in pages, then returns their changes. After an error the stream continues
@@ -191,6 +206,16 @@ impl ApiServer {
     pub fn watch(
         &self,
         resource: Resource,
+    ) -> BoxStream<'static, Result<watcher::Event<DynamicObject>, Error>> {
+        self.watch_selected(resource, None, None)
+    }
+
+    /// The same for the objects that match a label selector and a field selector.
+    pub fn watch_selected(
+        &self,
+        resource: Resource,
+        labels: Option<String>,
+        fields: Option<String>,
     ) -> BoxStream<'static, Result<watcher::Event<DynamicObject>, Error>> {
         let this = self.clone();
         let service = tower::service_fn(move |request| {
@@ -200,8 +225,12 @@ impl ApiServer {
         let kind = GroupVersionKind::gvk(resource.group, resource.version, "");
         let resource = ApiResource::from_gvk_with_plural(&kind, resource.plural);
         let api = Api::all_with(kube::Client::new(service, ""), &resource);
-        let events = watcher(api, watcher::Config::default().timeout(WATCH_SECONDS));
-        let events = events.map_err(|error| match error {
+        let config = watcher::Config {
+            label_selector: labels,
+            field_selector: fields,
+            ..watcher::Config::default().timeout(WATCH_SECONDS)
+        };
+        let events = watcher(api, config).map_err(|error| match error {
             watcher::Error::InitialListFailed(error)
             | watcher::Error::WatchStartFailed(error)
             | watcher::Error::WatchFailed(error) => error.into(),
@@ -215,12 +244,9 @@ impl ApiServer {
         &self,
         method: Method,
         path: &str,
+        content_type: &str,
         body: Option<&Value>,
     ) -> BoxFuture<'_, Result<Bytes, Error>> {
-        let content_type = match method {
-            Method::PATCH => "application/merge-patch+json",
-            _ => "application/json",
-        };
         let body = body.map(Value::to_string).unwrap_or_default().into_bytes();
         let request = Request::builder()
             .method(method)

@@ -63,7 +63,7 @@ pub struct Pod {
 #[serde(default, rename_all = "camelCase")]
 pub struct PodSpec {
     pub node_name: String,
-    service_account_name: String,
+    pub service_account_name: String,
     ephemeral_containers: Vec<serde::de::IgnoredAny>,
 }
 

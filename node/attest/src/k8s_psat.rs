@@ -3,13 +3,13 @@
 //! The API server verifies the token (TokenReview) and names its pod; the pod names the node. Agent
 //! IDs, selectors and messages are SPIRE's.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use async_trait::async_trait;
 use chancery_conditions::catalogue::server::CLOUD_API_THROTTLED;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_kubernetes::pod::{AnyObject, Metadata, Pod};
+use chancery_kubernetes::token::{ReviewError, User};
 use chancery_kubernetes::{ApiServer, Error, Resource};
 use chancery_raft_store::model::{Origin, OriginKind, Selector};
 use serde::Deserialize;
@@ -22,7 +22,6 @@ use crate::{AttestError, Attestation, Challenger, Node, NodeAttestor};
 
 /// Name of the method, and type of its selectors.
 pub const NAME: &str = "k8s_psat";
-const TOKEN_REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 /// Attestations that call one API server at a time. Any client of the agent port can start one.
 const CONCURRENT_MAX: usize = 32;
 
@@ -66,27 +65,6 @@ pub struct Payload {
     pub cluster: String,
     /// Its token; not empty.
     pub token: String,
-}
-
-#[derive(Deserialize)]
-struct TokenReview {
-    status: ReviewStatus,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ReviewStatus {
-    authenticated: bool,
-    error: String,
-    audiences: Vec<String>,
-    user: User,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct User {
-    username: String,
-    extra: BTreeMap<String, Vec<String>>,
 }
 
 /// The service account and the pod of a valid token.
@@ -186,63 +164,36 @@ impl Cluster {
             .audience
             .clone()
             .unwrap_or_else(|| vec!["spire-server".into()]);
-        let request = serde_json::json!({
-            "apiVersion": "authentication.k8s.io/v1",
-            "kind": "TokenReview",
-            "spec": {"token": token, "audiences": wanted},
-        });
-        let review = self.api.post(TOKEN_REVIEWS, &request).await;
-        let TokenReview { status } = review.map_err(|error| self.call_failed(FAILED, error))?;
-        if !status.error.is_empty() {
-            let why = format!(
-                "token review API response contains an error: {}",
-                status.error
-            );
-            return Err(self.internal(FAILED, why));
-        }
-        if !status.authenticated {
-            return Err(self.denied("token not authenticated according to TokenReview API"));
-        }
-        // An authenticator that does not know audiences returns none.
-        let got = &status.audiences;
-        if !wanted.is_empty() && !wanted.iter().any(|audience| got.contains(audience)) {
-            let why = format!(
-                "token review API did not validate audience: wanted one of {wanted:?} but got {got:?}"
-            );
-            return Err(self.internal(FAILED, why));
-        }
-        Ok(status.user)
+        let review = self.api.review(token, &wanted).await;
+        review.map_err(|error| match error {
+            ReviewError::Call(error) => self.call_failed(FAILED, error),
+            ReviewError::NotAuthenticated => self.denied(&error.to_string()),
+            ReviewError::Invalid(_) | ReviewError::Audience { .. } => self.internal(FAILED, error),
+        })
     }
 
     fn subject(&self, user: &User) -> Result<Subject, AttestError> {
-        let account = user
-            .username
-            .strip_prefix("system:serviceaccount:")
-            .unwrap_or_default();
-        let (namespace, service_account) = account.split_once(':').ok_or_else(|| {
+        let (namespace, service_account) = user.service_account().ok_or_else(|| {
             let why = format!("unexpected username format: {}", user.username);
             self.internal("failed to parse username from token review status", why)
         })?;
-        if !self
-            .settings
-            .service_account_allow_list
-            .iter()
-            .any(|allowed| allowed == account)
-        {
+        let account = format!("{namespace}:{service_account}");
+        if !self.settings.service_account_allow_list.contains(&account) {
             return Err(self.denied(&format!("{account:?} is not an allowed service account")));
         }
-        let extra = |key: &str, name: &str| match user.extra.get(key).map(Vec::as_slice) {
-            Some([value]) if !value.is_empty() => Ok(value.clone()),
-            _ => Err(self.internal(
-                &format!("failed to get {name} from token review status"),
-                format!("missing {name}; use a token from a projected volume"),
-            )),
+        let required = |value: Option<&str>, name: &str| {
+            value.map(str::to_owned).ok_or_else(|| {
+                self.internal(
+                    &format!("failed to get {name} from token review status"),
+                    format!("missing {name}; use a token from a projected volume"),
+                )
+            })
         };
         Ok(Subject {
             namespace: namespace.to_owned(),
             service_account: service_account.to_owned(),
-            pod_name: extra("authentication.kubernetes.io/pod-name", "pod name")?,
-            pod_uid: extra("authentication.kubernetes.io/pod-uid", "pod UID")?,
+            pod_name: required(user.pod_name(), "pod name")?,
+            pod_uid: required(user.pod_uid(), "pod UID")?,
         })
     }
 

@@ -126,6 +126,12 @@ impl Refusal<'_> {
         self.record("platform_refused", status, Vec::from_iter(subject));
     }
 
+    /// A proxy of Istio got no certificate. `id` is the SPIFFE ID that it requested, if that was valid.
+    pub fn istio(self, id: Option<&str>, status: &Status) {
+        let id = id.map(|id| ("id", cut(id).into()));
+        self.record("istio_refused", status, Vec::from_iter(id));
+    }
+
     /// A call failed, or some items of a batch did.
     pub(crate) fn call(self, status: &Status, request: Option<Value>, items: Option<Value>) {
         let fields = [("request", request), ("items", items)].into_iter();

@@ -20,6 +20,7 @@ const BYTES_MAX: usize = 128 << 10;
 const CONDITIONS_MAX: usize = 8;
 const PEOPLE_MAX: usize = 1_000;
 const MEMBERS_MAX: usize = 16;
+const ROOTS_MAX: usize = 256;
 /// Longest name, and longest cause of a condition.
 const NAME_CHARS_MAX: usize = 255;
 const CAUSE_CHARS_MAX: usize = 300;
@@ -272,6 +273,7 @@ pub fn differ_in_health(one: &[ClusterReport], other: &[ClusterReport]) -> bool 
             report.members.clone(),
             report.invited_people.clone(),
             report.shut_out_node_ids.clone(),
+            (report.proxy_seconds, report.proxy_root_ids.clone()),
             conditions,
         )
     };
@@ -340,6 +342,11 @@ fn bounded(reports: impl IntoIterator<Item = ClusterReport>) -> Vec<ClusterRepor
             .copied()
             .take(Rotations::STOLEN_MAX)
             .collect(),
+        // A part of the list would confirm that the proxies have dropped the other roots.
+        proxy_root_ids: match report.proxy_root_ids.len() <= ROOTS_MAX {
+            true => report.proxy_root_ids.iter().map(|id| name(id)).collect(),
+            false => Vec::new(),
+        },
         ..report
     };
     let mut bytes = 0;

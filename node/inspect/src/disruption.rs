@@ -62,6 +62,9 @@ pub fn running_swarms<'a>(
     ))
 }
 
+/// The only way to give Istio's proxies new certificates and roots before they renew.
+pub const RESTART_PROXIES: &str = "run `kubectl rollout restart deployment,statefulset,daemonset -n NAMESPACE` for each namespace of the mesh, also that of ztunnel and the gateways";
+
 /// Names the platforms among these parent paths.
 pub fn platforms<'a>(paths: impl Iterator<Item = &'a str>, consequence: &str) -> Option<String> {
     let names = BTreeSet::from_iter(paths.filter_map(|path| path.strip_prefix(PLATFORMS_PATH)));

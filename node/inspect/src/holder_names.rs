@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use chancery_department::sight::Sight;
 use chancery_raft_store::Directory;
+use chancery_raft_store::directory::proxies;
 
 use crate::host_names::host_name;
 
@@ -48,6 +49,9 @@ impl<'a> HolderNames<'a> {
     /// The name of the holder with this path: its host name if that has a suffix, its downstream
     /// cluster, the `-spiffeID` of its join token, or its own SPIFFE ID.
     pub fn of(&self, path: &str) -> String {
+        if let Some((cluster, _)) = proxies::parse_holder(path) {
+            return format!("the Istio mesh of the Kubernetes cluster {cluster}");
+        }
         let host = host_name(self.directory, &Sight::default(), path);
         match self.downstream.get(path) {
             _ if host.contains('@') => host,

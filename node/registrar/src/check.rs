@@ -32,7 +32,7 @@ pub struct Report {
     pub findings: Vec<String>,
 }
 
-/// Checks one pod.
+/// Checks one pod. If the Kubernetes cluster `has_mesh`, its nodes need no agents.
 ///
 /// # Errors
 /// The pod or another object cannot be read.
@@ -41,6 +41,7 @@ pub async fn check_pod(
     state: &StateHandle,
     namespace: &str,
     name: &str,
+    has_mesh: bool,
 ) -> Result<Report, Error> {
     let api = ApiServer::new(settings.kubeconfig.clone());
     let get = async |kind: Kind, namespace: Option<String>, name: String| {
@@ -86,6 +87,7 @@ pub async fn check_pod(
         pod,
         namespace_labels: objects::labels(&namespace),
         directory: &state.local(),
+        has_mesh,
     };
     Ok(check.report(&rules, now))
 }
@@ -95,6 +97,7 @@ struct Check<'a> {
     pod: Pod,
     namespace_labels: Labels,
     directory: &'a Directory,
+    has_mesh: bool,
 }
 
 impl Check<'_> {
@@ -103,6 +106,11 @@ impl Check<'_> {
         let node = &self.pod.spec.node_name;
         let mut authorized = BTreeMap::new();
         report.findings.push(match self.agent() {
+            None if self.has_mesh => {
+                format!(
+                    "Node {node} has no attested agent, so only Istio's proxies get SVIDs there"
+                )
+            }
             None => format!(
                 "Node {node} has no attested agent; see the log of the agent's pod on that node"
             ),
@@ -233,6 +241,9 @@ impl Check<'_> {
                             missing.join(", ")
                         ),
                     },
+                    (None, Some(_)) if self.has_mesh && self.agent().is_none() => {
+                        format!("selects the pod; entry {id}")
+                    }
                     (None, Some(entry)) => format!(
                         "entry {id} exists, but its parent {} is not the node's agent",
                         self.id(&entry.parent_path)

@@ -88,6 +88,8 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
     problems.extend(config.web.check_files());
     problems.extend(config.platforms.iter().filter_map(|p| p.check_files()));
     problems.extend(config.kubernetes.check_files());
+    let extra_roots = config.istio.as_ref().map(|istio| istio.read_extra_roots());
+    problems.extend(extra_roots.and_then(Result::err));
     findings.extend(problems.into_iter().map(|problem| Finding {
         problem,
         prevents: Prevents::Start,

@@ -38,9 +38,7 @@ pub(super) fn check_returns(ca_ttl: Duration, window: u32) -> Option<Problem> {
 
 /// Partners must fetch the bundle between the time when a root enters it and the time when it signs.
 pub(super) fn check_refresh_hint(ca_ttl: Duration, hint: Duration) -> Option<Problem> {
-    let waits = (ca_ttl / 2)
-        .min(PREPARED_MAX)
-        .saturating_sub((ca_ttl / DIVISOR).min(LEFT_MAX));
+    let waits = notice(ca_ttl);
     let message = format!(
         "is {}, but a new authority signs {} after it enters the bundle, so partners may reject its \
          SVIDs until their next fetch; set a shorter hint",
@@ -48,6 +46,22 @@ pub(super) fn check_refresh_hint(ca_ttl: Duration, hint: Duration) -> Option<Pro
         format_duration(Duration::from_secs(waits.as_secs())),
     );
     (hint > waits).then(|| Problem::new("federation.bundle_endpoint.refresh_hint", message))
+}
+
+/// The schedule does not wait for Istio's proxies, whose certificates last `seconds`.
+pub(super) fn check_proxies(ca_ttl: Duration, seconds: u32) -> Option<Problem> {
+    let waits = Duration::from_secs(notice(ca_ttl).as_secs());
+    let message = format!(
+        "is longer than {}, the time for which a new root is in the bundle before it signs, so proxies would reject \
+         its SVIDs; lower it, or raise issuance.ca_ttl",
+        format_duration(waits)
+    );
+    (u64::from(seconds) > waits.as_secs()).then(|| Problem::new("istio.max_ttl", message))
+}
+
+/// The time between the preparation of a root and its activation.
+fn notice(ca_ttl: Duration) -> Duration {
+    root_known_for(ca_ttl).saturating_sub((ca_ttl / DIVISOR).min(LEFT_MAX))
 }
 
 pub(super) fn check(issuance: &Issuance) -> Vec<Problem> {

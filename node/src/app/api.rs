@@ -19,6 +19,7 @@ use chancery_invite_services::InvitationsService;
 use chancery_issuance::authority::{Driver, UpstreamTasks};
 use chancery_issuance::signing::SvidSigner;
 use chancery_issuance::upstream::Settings as Upstream;
+use chancery_istio::IstioCa;
 use chancery_lock_services::LocksService;
 use chancery_platform::Exchange;
 use chancery_rotation_services::RotationService;
@@ -50,6 +51,8 @@ pub(super) struct Api {
     pub(super) minter: MinterService,
     /// Issues the SVIDs of platforms' jobs.
     pub(super) exchange: Arc<Exchange>,
+    /// Issues the certificates of Istio's proxies.
+    pub(super) istio: Option<Arc<IstioCa>>,
     pub(super) locks: LocksService,
 }
 
@@ -61,6 +64,7 @@ impl Api {
         upstream: Option<UpstreamTasks>,
         driver: Driver,
         attestor_files: AttestorFiles,
+        extra_roots: Vec<Vec<u8>>,
         verifier: Verifier,
     ) -> Self {
         let Parts {
@@ -133,6 +137,18 @@ impl Api {
             spire.signer.clone(),
             spire.queues.clone(),
         );
+        let istio = config.istio.as_ref().map(|settings| {
+            let components = chancery_istio::Components {
+                state: state.clone(),
+                issuer: issuer.clone(),
+                signer: spire.signer.clone(),
+                queues: spire.queues.clone(),
+                audit: audit.clone(),
+                admin_ids: parts.admin_ids.subscribe(),
+                sync_seconds: config.kubernetes.bundle_sync_seconds,
+            };
+            IstioCa::new(settings, extra_roots, components)
+        });
         let locks = LocksService {
             state: state.clone(),
             trust_domain: config.trust_domain.clone(),
@@ -179,6 +195,7 @@ impl Api {
                 state.clone(),
                 config.kubernetes.registrars.clone(),
                 parts.admin_ids.subscribe(),
+                istio.clone(),
             ),
             region: RegionService::new(config.region.clone(), parts.health.impaired()),
             return_within: config.agents.return_within,
@@ -207,6 +224,7 @@ impl Api {
             locks,
             minter: swarm.minter(),
             exchange: Arc::new(exchange),
+            istio,
             services: GateLayer::new(gate, parts.process.audit.clone()).layer(services),
         }
     }

@@ -9,6 +9,7 @@ use chancery_base::environment::next_tick;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::departments::SIGN_IN_PROVIDER_FAILING;
 use chancery_department::follow::Follower;
+use chancery_issuance::authority::proxies::ProxyRoots;
 use chancery_issuance::upstream::parent::Parent;
 use chancery_raft_store::command::{Actor, Command, EndSignIns};
 use chancery_raft_store::model::SignIn;
@@ -48,6 +49,7 @@ pub(super) fn spawn_department_tasks(
         members: parts.cluster.members.clone(),
         this: Arc::new(parts.health.clone()),
         bundle_sync_seconds: parts.config.kubernetes.bundle_sync_seconds,
+        proxy_roots: ProxyRoots::new(parts.config.proxy_seconds()),
     };
     tasks.spawn(follower.run());
 }

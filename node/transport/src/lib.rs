@@ -4,6 +4,7 @@
 //! | --- | --- | --- |
 //! | [`serve_agents`] | agents, administrators | an optional X.509-SVID, verified with the current trust bundles, or the key of a sign-in |
 //! | [`serve_peers`] | nodes of the cluster | a key on both sides |
+//! | [`serve_istio`] | Istio's proxies | none; each call has a token |
 //! | [`AdminSocket`] | processes on this machine | file permissions |
 //!
 //! A connection goes through these modules: `accept` (limits per port and source, PROXY header, TLS
@@ -26,6 +27,7 @@ mod caller;
 mod capacity;
 mod descriptors;
 mod http2;
+mod istio_port;
 mod leaving;
 mod limits;
 mod memory;
@@ -55,6 +57,7 @@ pub use capacity::{LimitedBy, Resources};
 pub use chancery_tls::roots_file;
 pub use descriptors::{Descriptors, Rank};
 pub use http2::GrpcService;
+pub use istio_port::serve_istio;
 pub use leaving::{KeptOpen, Leaving};
 pub use limits::{AgentPortLimits, Limits};
 pub use overflow::{Standing, Standings};

@@ -220,6 +220,30 @@ impl Limits {
         }
     }
 
+    /// The limits of the port for Istio's proxies, which every pod can reach. It uses at most an eighth of the
+    /// process's `open_files`, and one source at most a quarter of that.
+    pub fn of_istio(open_files: u64) -> Self {
+        let connections = u32::try_from(open_files / 8).map_or(8_192, |part| part.clamp(16, 8_192));
+        let per_source = (connections / 4).min(256);
+        Self {
+            connections_max: connections,
+            connections_per_source_max: per_source,
+            anonymous_per_source_max: per_source,
+            anonymous_max: connections,
+            // A proxy would keep its connection until its next renewal.
+            anonymous_age_max: Some(Duration::from_secs(30)),
+            handshakes_max: 256,
+            handshakes_per_source_max: 8,
+            // ztunnel makes eight calls at a time.
+            streams_max: 16,
+            calls_in_connection_task_max: CALLS_IN_CONNECTION_TASK_MAX,
+            stream_window_bytes: OPEN_STREAM_WINDOW_BYTES,
+            connection_window_bytes: OPEN_STREAM_WINDOW_BYTES,
+            drain: Duration::from_secs(15),
+            ..Self::of_peers()
+        }
+    }
+
     /// The limits of the admin socket.
     pub fn of_admins() -> Self {
         Self {

@@ -51,6 +51,7 @@ pub const TARGETS: &[super::Target] = &[
     ("audit_request", audit_request),
     ("sign_in", sign_in),
     ("platform", platform),
+    ("istio", istio),
     ("department", department),
     ("k8s_objects", k8s_objects),
     ("web_certificate", web_certificate),
@@ -205,6 +206,11 @@ pub fn sign_in(data: &[u8]) {
 /// The request of a CI job, and the claims of its token.
 pub fn platform(data: &[u8]) {
     chancery_platform::read_as_every_input(data);
+}
+
+/// The request of an Istio proxy, and the roots in a mesh's ConfigMap.
+pub fn istio(data: &[u8]) {
+    chancery_istio::read_as_every_input(data);
 }
 
 /// An enrolment file, and what a parent and a downstream cluster send each other.

@@ -52,7 +52,7 @@ pub(crate) struct Rotate {
     /// Rotates only this kind; may be repeated
     #[arg(long = "kind", value_name = "KIND", value_parser = ["x509", "jwt", "wit", "wag", "access"])]
     kinds: Vec<String>,
-    /// How long to watch; by default 2m, plus the time that federation partners, kubelets, CI jobs and OIDC verifiers need to fetch the bundle
+    /// How long to watch; by default 2m, plus the time that federation partners, kubelets, Istio proxies, CI jobs and OIDC verifiers need to fetch the bundle
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
     wait: Option<Duration>,
     /// Continues without the hosts, departments, partners and servers that are missing, and revokes after -wait even if old SVIDs are still in use
@@ -316,7 +316,7 @@ fn show_plan(session: &mut Session<'_, '_>, plan: &api::Plan) -> Result<(), CliE
     session.print("chancery.rotation.v1.Plan", plan, || Ok(page.collect()))?;
     if plan.bundle_sync_seconds > 0 {
         session.err(&format!(
-            "It would wait up to {} s for federation partners, kubelets, running CI jobs and OIDC verifiers.\n",
+            "It would wait up to {} s for federation partners, kubelets, Istio proxies, running CI jobs and OIDC verifiers.\n",
             plan.bundle_sync_seconds
         ))?;
     }

@@ -66,6 +66,8 @@ pub struct AuthoritySettings {
     pub kinds: Vec<AuthorityKind>,
     /// Seconds within which kubelets update the ConfigMaps with the bundle; 0 if there are none.
     pub bundle_sync_seconds: u32,
+    /// Longest lifetime of the certificates of Istio's proxies, in seconds; 0 without a mesh.
+    pub proxy_seconds: u32,
 }
 
 /// Creates and rotates authorities on this node. Cheap to clone.

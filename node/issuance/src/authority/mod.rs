@@ -25,6 +25,7 @@ mod needs;
 mod own_bundle;
 mod own_roots;
 pub mod plan;
+pub mod proxies;
 mod server_svid;
 mod signing_ca;
 mod stuck_module;
@@ -44,7 +45,8 @@ pub use logins::Logins;
 pub use manual_rotation::{ManualRotation, OtherKey, Slot, StepFailed};
 pub use own_roots::keep_own_roots;
 pub use server_svid::{
-    SERVER_SVIDS_FOLDER, ServerSvid, copy_server_svids, keep_server_svid, retain_server_svids,
+    SERVER_SVIDS_FOLDER, ServerSvid, copy_server_svids, generate_key, keep_server_svid,
+    retain_server_svids,
 };
 pub use stuck_module::StuckModule;
 pub use upstream_bundle::keep_upstream_bundle;

@@ -3,6 +3,7 @@
 //! return after an outage ([`retained`]).
 
 mod earlier;
+mod listener;
 mod retained;
 mod stored;
 mod wait;
@@ -21,6 +22,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use zeroize::Zeroizing;
 
 use self::earlier::Earlier;
+pub use self::listener::generate_key;
 pub use self::retained::retain_server_svids;
 pub use self::stored::{SERVER_SVIDS_FOLDER, copy_server_svids};
 use super::commands::record_server_svid;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{AuthorityName, HolderNote, NoteHolders};
+use chancery_raft_store::directory::proxies;
 use chancery_raft_store::model::{AuthorityKind, Holder};
 
 use crate::signing::Job;
@@ -16,7 +17,7 @@ use crate::signing::Job;
 /// Seconds by which a holder's row outlasts its SVIDs while their authority signs, so that
 /// renewals cost one write in that time.
 pub(super) const RESERVE: i64 = 12 * 3_600;
-/// The same for the rows of all agents and of platforms, which are extended when half of it is used up. After a
+/// The same for the rows of all agents, of platforms and of meshes, which are extended when half of it is used up. After a
 /// restart that row counts agents this much too long, so it is short.
 pub(super) const RESERVE_FOR_AGENTS: i64 = 20 * 60;
 /// Largest difference in seconds between the clocks of two signing nodes: each is within 10 s of
@@ -82,7 +83,9 @@ impl Pair {
     }
 
     fn is_of_workloads(&self) -> bool {
-        &*self.holder == Holder::AGENTS || self.holder.starts_with(Job::PLATFORMS)
+        &*self.holder == Holder::AGENTS
+            || self.holder.starts_with(Job::PLATFORMS)
+            || self.holder.starts_with(proxies::PATH)
     }
 }
 

@@ -23,10 +23,28 @@ pub enum Holder<'a> {
     Minted(&'a str),
     /// A job of a platform, for the SPIFFE ID with this path.
     Job(&'a Job, &'a str),
+    /// A proxy or the control plane of an Istio mesh.
+    Mesh {
+        /// The mesh's path in the ledger.
+        holder_path: &'a str,
+        /// Path of the certificate's SPIFFE ID.
+        path: &'a str,
+        /// The caller, if it is a proxy.
+        pod: Option<ProxyPod<'a>>,
+    },
     /// An agent itself.
     Agent(Write<'a>),
     /// A downstream server.
     Downstream(Write<'a>),
+}
+
+/// What the audit log says about the pod of a proxy, besides its name.
+#[derive(Clone, Copy)]
+pub struct ProxyPod<'a> {
+    /// Its UID.
+    pub uid: &'a str,
+    /// The Kubernetes node that runs it.
+    pub node_name: &'a str,
 }
 
 /// Credentials that may be returned.
@@ -69,14 +87,15 @@ impl Signing<'_> {
             _ => None,
         };
 
-        let (minted, job) = match holder {
-            Holder::Minted(path) => (Some(path), None),
-            Holder::Job(job, path) => (Some(path), Some(job)),
-            _ => (None, None),
+        let (minted, job, pod) = match holder {
+            Holder::Minted(path) => (Some(path), None, None),
+            Holder::Job(job, path) => (Some(path), Some(job), None),
+            Holder::Mesh { path, pod, .. } => (Some(path), None, pod),
+            _ => (None, None, None),
         };
         self.record(holder, &signed).await?;
         if !signed.is_empty() {
-            let events = events::issued(self.actor, job, &signed);
+            let events = events::issued(self.actor, job, pod, &signed);
             let are_own = is_command || are_of_downstream_servers(&signer.state.local(), &signed);
             match are_own {
                 true => {
@@ -148,20 +167,23 @@ impl Signing<'_> {
         let (state, ledger) = (&self.signer.state, &self.signer.ledger);
         let certificates: Vec<_> = signed.iter().filter_map(Signed::certificate).collect();
         let tokens: Vec<_> = signed.iter().filter_map(Signed::token).collect();
+        // The row of a platform or a mesh counts it as a holder, also after a restart. Locks and rekeys read the
+        // lifetimes of all workloads from the row of the agents.
+        let (certificates, tokens) = (&certificates[..], &tokens[..]);
+        let record_both = |own| {
+            let rows = [own, model::Holder::AGENTS];
+            let [own, all] = rows.map(|row| ledger.record_minted(row, certificates, tokens));
+            futures::future::try_join(own, all)
+        };
         match holder {
-            Holder::Workloads(_) => ledger.record_workloads(&certificates, &tokens).await,
-            Holder::Minted(path) => ledger.record_minted(path, &certificates, &tokens).await,
-            // The platform's row counts it as a holder, also after a restart. Locks and rekeys read the
-            // lifetimes of all workloads from the row of the agents.
-            Holder::Job(job, _) => {
-                let rows = [job.platform_path.as_str(), model::Holder::AGENTS];
-                let [own, all] = rows.map(|row| ledger.record_minted(row, &certificates, &tokens));
-                tokio::try_join!(own, all).map(drop)
-            }
+            Holder::Workloads(_) => ledger.record_workloads(certificates, tokens).await,
+            Holder::Minted(path) => ledger.record_minted(path, certificates, tokens).await,
+            Holder::Job(job, _) => record_both(job.platform_path.as_str()).await.map(drop),
+            Holder::Mesh { holder_path, .. } => record_both(holder_path).await.map(drop),
             // The command cannot be taken back, so the check comes before it.
             Holder::Agent(write) => {
                 state.ensure_still_fresh()?;
-                ledger.record_agent_svids(&certificates, write).await
+                ledger.record_agent_svids(certificates, write).await
             }
             Holder::Downstream(write) => {
                 state.ensure_still_fresh()?;

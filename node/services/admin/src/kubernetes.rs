@@ -1,13 +1,16 @@
 //! `chancery.kubernetes.v1.Kubernetes`: diagnostics for the registrar.
 
+use std::sync::Arc;
+
 use chancery_admission::call::permit;
 use chancery_api::chancery::kubernetes::v1 as api;
 use chancery_api::chancery::kubernetes::v1::kubernetes_server::Kubernetes;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_grpc_service::grpc_service;
 use chancery_identity::id::SpiffeId;
+use chancery_istio::IstioCa;
 use chancery_kubernetes::Error;
-use chancery_registrar::{Settings, check_pod};
+use chancery_registrar::{Report, Settings, check_pod};
 use tokio::sync::watch;
 use tonic::{Code, Request, Response, Status};
 
@@ -16,6 +19,7 @@ pub struct KubernetesService {
     state: StateHandle,
     registrars: Vec<Settings>,
     admin_ids: watch::Receiver<Vec<SpiffeId>>,
+    istio: Option<Arc<IstioCa>>,
 }
 
 impl KubernetesService {
@@ -24,12 +28,29 @@ impl KubernetesService {
         state: StateHandle,
         registrars: Vec<Settings>,
         admin_ids: watch::Receiver<Vec<SpiffeId>>,
+        istio: Option<Arc<IstioCa>>,
     ) -> Self {
         Self {
             state,
             registrars,
             admin_ids,
+            istio,
         }
+    }
+
+    async fn report(
+        &self,
+        settings: &Settings,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Report, Error> {
+        let istio = self.istio.as_ref().filter(|ca| ca.has_mesh(&settings.name));
+        let mut report = check_pod(settings, &self.state, namespace, name, istio.is_some()).await?;
+        if let Some(ca) = istio {
+            ca.check_pod(&settings.name, namespace, name, &mut report)
+                .await?;
+        }
+        Ok(report)
     }
 
     fn registrar(&self, cluster: &str) -> Result<&Settings, Status> {
@@ -67,7 +88,8 @@ impl Kubernetes for KubernetesService {
         let mut settings = self.registrar(&cluster)?.clone();
         settings.set_admin_ids(&self.admin_ids.borrow());
         let freshness = self.state.linearizable().await;
-        let report = check_pod(&settings, &self.state, &namespace, &name)
+        let report = self
+            .report(&settings, &namespace, &name)
             .await
             .map_err(|error| {
                 let code = match &error {

@@ -1,7 +1,7 @@
 //! What stays valid after a lock or a rekey: where, and until when.
 
 use chancery_api::chancery::lock::v1 as api;
-use chancery_inspect::disruption::list;
+use chancery_inspect::disruption::{RESTART_PROXIES, list};
 use chancery_inspect::downstream_keys;
 use chancery_raft_store::command::SetLocks;
 use chancery_raft_store::model::{AuthorityKind, Lock, LockKind};
@@ -44,6 +44,16 @@ impl Planner<'_> {
         }
         if self.workload_paths(command).next().is_some() {
             self.add_other_cas(effect);
+        }
+        let is_of_svids = |lock: &Lock| lock.kind() != LockKind::Person;
+        if directory.meshes(self.now).next().is_some() && self.visible(command).any(is_of_svids) {
+            effect.remaining.push(remaining(
+                format!(
+                    "Certificates in the Istio mesh, until they expire: its proxies know neither locks nor rekeys. A stolen token of a pod gets \
+                     new ones until that pod is deleted, or its ID or node is locked. To replace tokens and certificates, {RESTART_PROXIES}."
+                ),
+                &[],
+            ));
         }
         effect.swarms = self.swarms(command);
     }

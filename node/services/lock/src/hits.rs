@@ -6,6 +6,7 @@ use chancery_api::chancery::lock::v1 as api;
 use chancery_identity::id::SpiffeId;
 use chancery_inspect::host_names::{alias_of, host_name};
 use chancery_raft_store::command::SetLocks;
+use chancery_raft_store::directory::proxies;
 use chancery_raft_store::directory::{EntryOwners, Pending, SERVER_PATH};
 use chancery_raft_store::model::{Authority, AuthorityKind, Entry, Invitation, Lock, LockKind};
 
@@ -90,7 +91,7 @@ impl Planner<'_> {
             };
             let is_unknown = match lock.kind() {
                 LockKind::Person => effect.hits.is_empty(),
-                _ => warning.is_some() && !self.may_be_held(lock),
+                _ => warning.is_some() && !self.may_be_held(lock) && !self.is_node_of_mesh(lock),
             };
             effect
                 .unknown_targets
@@ -191,6 +192,14 @@ impl Planner<'_> {
         }
     }
 
+    fn is_node_of_mesh(&self, lock: &Lock) -> bool {
+        let node = own_path(self.directory, lock).and_then(proxies::parse_node);
+        node.is_some_and(|(cluster, _)| {
+            let mut meshes = self.directory.meshes(self.now);
+            meshes.any(|(name, _)| name == cluster)
+        })
+    }
+
     fn check_id(&self, lock: &Lock, may_search: bool) -> Option<String> {
         let directory = self.directory;
         let id = SpiffeId::parse(&lock.target).ok()?;
@@ -200,6 +209,12 @@ impl Planner<'_> {
                 format!("{id} matches nothing: this cluster's trust domain is {}, and it has no bundle of {name}", self.trust_domain)
             });
         };
+        if let Some((cluster, node)) = proxies::parse_node(path) {
+            return Some(format!(
+                "this stops the Istio proxies on the node {node} of the registrar {cluster}. The name of the node is not checked; confirm the lock with \
+                 `chancery k8s check` for a pod on that node"
+            ));
+        }
         if self.has_rights(&id)
             || self
                 .entries_of(path)

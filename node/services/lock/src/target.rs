@@ -5,7 +5,7 @@ use chancery_department::sight::Sight;
 use chancery_identity::id::SpiffeId;
 use chancery_inspect::host_names;
 use chancery_raft_store::Directory;
-use chancery_raft_store::directory::SERVER_PATH;
+use chancery_raft_store::directory::{SERVER_PATH, proxies};
 use chancery_raft_store::model::{Invited, Lock, LockKind};
 use chancery_sign_in::Settings;
 use tonic::Status;
@@ -60,11 +60,21 @@ impl LocksService {
 
     /// The SPIFFE ID of an agent. Only its lock still knows the name of an evicted one.
     fn host(&self, sight: &Sight, text: &str) -> Result<String, Status> {
+        let now = self.state.own_clock();
         let directory = self.state.local();
         for find in [host_names::find, host_names::find_locked] {
             if let Some(path) = find(&directory, sight, text)? {
                 return Ok(directory.spiffe_id(&path));
             }
+        }
+        if let Some((cluster, node)) = text.strip_prefix("k8s:").and_then(|n| n.split_once('/'))
+            && sight.is_whole()
+            && (directory.meshes(now)).any(|(name, _)| name == cluster)
+        {
+            let id = directory.spiffe_id(&proxies::node_path(cluster, node));
+            return Err(host_not_found(&format!(
+                ". If that node has no agent, stop its Istio proxies with `chancery lock -spiffeID {id}`"
+            )));
         }
         let id = match text.starts_with("spiffe://") {
             true => SpiffeId::parse(text),

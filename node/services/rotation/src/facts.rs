@@ -18,6 +18,10 @@ pub struct Settings {
     pub refresh_hint: u32,
     /// Seconds within which kubelets update this cluster's ConfigMaps with the bundle.
     pub bundle_sync_seconds: u32,
+    /// Longest lifetime of the certificates of Istio's proxies, in seconds; 0 without a mesh.
+    pub proxy_seconds: u32,
+    /// A mesh trusts the roots of another CA too, so some of its proxies may get their roots from that CA.
+    pub has_moving_mesh: bool,
     /// Seconds for which OIDC verifiers cache keys; 0 without an OIDC listener.
     pub key_cache_seconds: u32,
     /// `agents.return_within` in seconds.

@@ -104,12 +104,6 @@ pub(crate) fn plan(
                 .extend(disrupted_proxies(directory, facts, &rotation));
         }
     }
-    if facts.settings.has_moving_mesh && rotation.kinds().any(|kind| kind == AuthorityKind::X509) {
-        plan.warnings.push(
-            "istio.extra_roots_file is set. Proxies that still use Istio's own CA do not receive a new root; finish the move first"
-                .to_owned(),
-        );
-    }
     let pending = chancery_conditions::current().into_iter();
     let pending_key_types = pending.filter(|found| {
         found.kind.name == RESTART_NEEDED.name && found.subject.ends_with("_key_type")

@@ -5,6 +5,7 @@ use chancery_api::chancery::rotation::v1 as api;
 use chancery_api::chancery::rotation::v1::rotation_server::Rotation as RotationApi;
 use chancery_grpc_service::grpc_service;
 use chancery_inspect::downstream_keys;
+use chancery_issuance::authority::plan::has_own_roots;
 use chancery_raft_store::command::{BeginRotation, Command, EndRotation, FEATURE_LEVEL};
 use chancery_raft_store::model::{
     AuthorityKind, AuthorityStatus, ConfirmedServer, Rotation, RotationEnd, RotationReason,
@@ -69,6 +70,11 @@ impl RotationApi for RotationService {
                 begin.confirmed = preview::candidates(&directory)
                     .map(ConfirmedServer::of)
                     .collect();
+            } else if begin.force_after.is_none() && self.breaks_moving_mesh(&directory, &begin) {
+                return Err(Status::failed_precondition(
+                    "nothing has changed. istio.extra_roots_file is set, and proxies that still use Istio's own CA would not receive \
+                     the new root. Finish the move and remove that key, or add -force",
+                ));
             }
             begin
         };
@@ -147,6 +153,14 @@ impl RotationService {
             Status::not_found("no rotation was started in this cluster, or since its restore")
         })?;
         Ok(Response::new(progress::of(&directory, last, &facts)))
+    }
+
+    /// Whether the command begins to replace a root that another CA passes on to the proxies of a mesh.
+    fn breaks_moving_mesh(&self, directory: &Directory, begin: &BeginRotation) -> bool {
+        self.settings.has_moving_mesh
+            && begin.kinds().any(|kind| kind == AuthorityKind::X509)
+            && has_own_roots(directory.authorities_of(AuthorityKind::X509).map(|a| &**a))
+            && preview::joined(directory, begin).is_none()
     }
 
     /// The command for a selection, without what only the caller can add.

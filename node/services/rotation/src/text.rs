@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chancery_inspect::disruption::RESTART_PROXIES;
 use chancery_inspect::{HolderNames, disruption};
 use chancery_issuance::authority::is_trusted;
 use chancery_raft_store::Directory;
@@ -10,7 +11,7 @@ use chancery_telemetry::rfc3339;
 
 use crate::facts::{Facts, date_jump};
 use crate::planner::{Cause, Urgency, Wait};
-use crate::verifiers::{Need, Verifier, may_be_online};
+use crate::verifiers::{Need, Verifier, may_be_online, proxy_seconds};
 
 /// One line for each kind of authority and group of verifiers. Each begins with the kind.
 pub(crate) fn lines<'a>(
@@ -63,12 +64,15 @@ pub(crate) fn needs_person(directory: &Directory, facts: &Facts, wait: &Wait) ->
 
 /// Whether a wait ends by itself at a known time.
 pub(crate) fn is_timed(wait: &Wait) -> bool {
-    use Verifier::{Holder, Jobs, Kubelets, OidcVerifiers, OtherHolders, Partners};
+    use Verifier::{Holder, Jobs, Kubelets, OidcVerifiers, OtherHolders, Partners, Proxies};
+    if let Cause::Verifier(_, Verifier::ProxiesBelow(reported)) = &wait.cause {
+        return !reported.is_overdue;
+    }
     matches!(
         wait.cause,
         Cause::Verifier(
             _,
-            Holder { .. } | OtherHolders(_) | Jobs | Partners | Kubelets | OidcVerifiers
+            Holder { .. } | OtherHolders(_) | Jobs | Partners | Kubelets | Proxies | OidcVerifiers
         )
     )
 }
@@ -98,6 +102,7 @@ fn path(wait: &Wait) -> Option<&str> {
     match &wait.cause {
         Cause::Verifier(_, Verifier::Host(agent)) => Some(&agent.path),
         Cause::Verifier(_, Verifier::Cluster(child)) => Some(&child.path),
+        Cause::Verifier(_, Verifier::ProxiesBelow(reported)) => Some(&reported.path),
         Cause::Verifier(_, Verifier::Downstream(path) | Verifier::Holder { path, .. })
         | Cause::PublishedKey(path) => Some(path),
         _ => None,
@@ -137,6 +142,13 @@ fn sentence(directory: &Directory, facts: &Facts, wait: &Wait) -> String {
             format!("{who} may trust {old} for up to {seconds} s after its revocation")
         }
         _ => format!("{who} may need up to {seconds} s to fetch {new}"),
+    };
+    let of_proxies = |who: &str, seconds: u32| match need {
+        Need::Dropped => format!(
+            "{} (to end that, {RESTART_PROXIES})",
+            cached(who, seconds.into())
+        ),
+        _ => cached(who, seconds.into()),
     };
     let settings = &facts.settings;
     match (verifier, need) {
@@ -190,6 +202,11 @@ fn sentence(directory: &Directory, facts: &Facts, wait: &Wait) -> String {
             );
             cached("kubelets", seconds.into())
         }
+        (Verifier::Proxies, _) => of_proxies("Istio proxies", proxy_seconds(directory, facts)),
+        (Verifier::ProxiesBelow(reported), _) => of_proxies(
+            "the Istio proxies of these downstream clusters",
+            reported.seconds,
+        ),
         (Verifier::OidcVerifiers, _) => cached(
             "OIDC verifiers",
             chancery_issuance::authority::plan::LEARNING.max(settings.key_cache_seconds.into()),

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use chancery_department::roots::lacks_root_of;
-use chancery_issuance::authority::kubelets::sync_seconds;
+use chancery_issuance::authority::kubelets::{reports_below, sync_seconds};
 use chancery_issuance::authority::plan::{LEARNING, PRESENT_WITHIN, PROVERS_SEEN_WITHIN, made_at};
-use chancery_issuance::authority::{is_trusted, trusting_revoked_root};
+use chancery_issuance::authority::{is_trusted, proxies, trusting_revoked_root};
 use chancery_issuance::signing::Job;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{
@@ -61,11 +61,28 @@ pub(crate) enum Verifier {
     Jobs,
     Partners,
     Kubelets,
+    /// The Istio proxies that get their certificates from this cluster.
+    Proxies,
+    /// Those of a cluster below it.
+    ProxiesBelow(Box<ReportedProxies>),
     OidcVerifiers,
     /// Their agents send them no updates.
     LockedWorkloads,
     /// The date, which decides what has expired.
     Clock,
+}
+
+/// What a downstream cluster has reported about its Istio proxies.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ReportedProxies {
+    /// Path of the downstream server that sent the report.
+    pub(crate) path: String,
+    /// Longest lifetime of their certificates.
+    pub(crate) seconds: u32,
+    /// The roots that all of them have, and no others; empty while they may differ.
+    root_ids: Vec<String>,
+    /// The report has taken much longer than the proxies need.
+    pub(crate) is_overdue: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +127,7 @@ impl Question<'_> {
                         Verifier::Kubelets,
                         Verifier::LockedWorkloads,
                     ]);
+                    all.extend(self.proxies());
                 }
             }
             Need::Follows => {
@@ -180,6 +198,10 @@ impl Question<'_> {
                 _ if self.directory.swarms().all().next().is_none() => 0,
                 _ => LEARNING.max(settings.key_cache_seconds.into()),
             })),
+            Verifier::Proxies => self.after(unless_urgent(
+                proxy_seconds(self.directory, self.facts).into(),
+            )),
+            Verifier::ProxiesBelow(reported) => self.of_proxies_below(reported),
             Verifier::LockedWorkloads => {
                 let mut locks = self.directory.locks().after(&[]);
                 let is_frozen = locks
@@ -254,6 +276,41 @@ impl Question<'_> {
             .chain(clusters.cloned().map(Verifier::Cluster))
             .chain(paths.into_iter().cloned().map(Verifier::Downstream))
             .collect()
+    }
+
+    /// They verify only X.509-SVIDs.
+    fn proxies(&self) -> Vec<Verifier> {
+        if self.authority.kind() != AuthorityKind::X509 {
+            return Vec::new();
+        }
+        let below = reports_below(self.directory)
+            .filter(|(_, report)| report.proxy_seconds > 0)
+            .map(|(path, report)| {
+                let seconds = report.proxy_seconds.min(proxies::SECONDS_MAX);
+                Verifier::ProxiesBelow(Box::new(ReportedProxies {
+                    path: path.to_owned(),
+                    seconds,
+                    root_ids: report.proxy_root_ids,
+                    is_overdue: self.since() > 2 * i64::from(seconds) + LEARNING,
+                }))
+            });
+        below.chain([Verifier::Proxies]).collect()
+    }
+
+    fn of_proxies_below(&self, reported: &ReportedProxies) -> Standing {
+        let root = match self.authority.has_upstream_root() {
+            true => &self.authority.upstream_root,
+            false => &self.authority.id,
+        };
+        let have_root = reported.root_ids.contains(root);
+        let is_met = match self.need {
+            Need::Dropped => !have_root && !reported.root_ids.is_empty(),
+            _ => have_root || self.is_theft,
+        };
+        match is_met {
+            true => Standing::Confirmed,
+            false => self.unconfirmed(),
+        }
     }
 
     /// The authorities that a client has to have.
@@ -506,6 +563,12 @@ pub(crate) fn hosts(directory: &Directory) -> impl Iterator<Item = &Arc<Agent>> 
     directory
         .agents_after(0)
         .filter(move |agent| !agent.is_banned_for_good() && !is_server(agent))
+}
+
+/// Seconds that this cluster's Istio proxies need to receive the roots; 0 if it has none.
+pub(crate) fn proxy_seconds(directory: &Directory, facts: &Facts) -> u32 {
+    let now = facts.time.settled().unix_seconds();
+    proxies::own_seconds(directory, facts.settings.proxy_seconds, now)
 }
 
 /// Whether a host has called recently, or no member has run for long enough to tell.

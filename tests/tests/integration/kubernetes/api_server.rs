@@ -33,6 +33,9 @@ pub(super) struct State {
     /// Whether the status of custom resources lacks fields, as with older definitions.
     pub(super) has_old_definitions: bool,
     pub(super) pod_lists: usize,
+    /// The results of TokenReviews by token, besides the recorded ones.
+    pub(super) reviews: BTreeMap<String, Value>,
+    pub(super) review_count: usize,
     token: &'static str,
     /// Resource, type of the event, object. The resource version is the position, from 1.
     events: Vec<(&'static str, &'static str, Value)>,
@@ -90,22 +93,30 @@ impl ApiServer {
         )?)
     }
 
-    pub(super) fn send(&self, resource: &'static str, event: &'static str, mut object: Value) {
-        self.state.send_modify(|state| {
-            object["metadata"]["resourceVersion"] = (state.events.len() + 1).to_string().into();
-            state.events.push((resource, event, object));
-        });
+    pub(super) fn send(&self, resource: &'static str, event: &'static str, object: Value) {
+        self.state
+            .send_modify(|state| state.push(resource, event, object));
     }
 }
 
 impl State {
-    fn objects(&self, resource: &str) -> BTreeMap<Option<&str>, &Value> {
+    fn push(&mut self, resource: &'static str, event: &'static str, mut object: Value) {
+        object["metadata"]["resourceVersion"] = (self.events.len() + 1).to_string().into();
+        self.events.push((resource, event, object));
+    }
+
+    /// By name. Only ConfigMaps can have the same name in several namespaces, so their key is the namespace.
+    pub(super) fn objects(&self, resource: &str) -> BTreeMap<Option<&str>, &Value> {
+        let field = match resource {
+            "configmaps" => "namespace",
+            _ => "name",
+        };
         let mut objects = BTreeMap::new();
         for (_, event, object) in self.events.iter().filter(|event| event.0 == resource) {
-            let name = object["metadata"]["name"].as_str();
+            let key = object["metadata"][field].as_str();
             match *event {
-                "DELETED" => objects.remove(&name),
-                _ => objects.insert(name, object),
+                "DELETED" => objects.remove(&key),
+                _ => objects.insert(key, object),
             };
         }
         objects
@@ -130,10 +141,15 @@ impl State {
                 body
             }
             Some("POST") => {
-                json!({"status": recorded["reviews"][body["spec"]["token"].as_str().unwrap_or_default()]})
+                let token = body["spec"]["token"].as_str().unwrap_or_default();
+                self.review_count += 1;
+                json!({"status": self.reviews.get(token).unwrap_or(&recorded["reviews"][token])})
             }
             Some("PATCH") => {
                 self.patches.insert(path.to_owned(), body.clone());
+                if body["kind"] == "ConfigMap" && head.contains("application/apply-patch+yaml") {
+                    self.push("configmaps", "MODIFIED", body.clone());
+                }
                 match self.has_old_definitions {
                     true => json!({"status": {}}),
                     false => body,
@@ -146,7 +162,7 @@ impl State {
             }
             _ => self
                 .objects(parts[1])
-                .remove(&Some(parts[0]))
+                .remove(&Some(parts[if parts[1] == "configmaps" { 2 } else { 0 }]))
                 .ok_or(404u16)?
                 .clone(),
         }))

@@ -7,8 +7,8 @@ use chancery_telemetry::rfc3339;
 
 use super::{Driver, StepError};
 use crate::authority::ca_keys::key_ref;
-use crate::authority::kubelets;
 use crate::authority::plan::{PlanInput, Step, made_at};
+use crate::authority::{kubelets, proxies};
 
 impl Driver {
     /// Continues with an authority from before a restore, if this node has its key. Returns whether it does.
@@ -56,7 +56,7 @@ impl Driver {
     }
 
     /// Why a step must wait: it activates this member's first authority before federation partners, OIDC
-    /// verifiers and kubelets have fetched it, although another member can sign.
+    /// verifiers, kubelets and Istio's proxies have fetched it, although another member can sign.
     pub(super) fn wait_for_partners(&self, input: &PlanInput, step: &Step) -> Option<String> {
         let Step::Activate { kind, id } = step else {
             return None;
@@ -80,15 +80,30 @@ impl Driver {
         let directory = self.state.local();
         let sync = kubelets::sync_seconds(&directory, *kind, self.settings.bundle_sync_seconds);
         // Just after an installation or a recovery, the other members' roots are as new as this one.
-        let has_synced_root = of_kind()
-            .filter(|a| a.status() == AuthorityStatus::Active && others.contains_key(&a.node_id))
-            .any(|a| made_at(a) + i64::from(sync) <= made_at(next));
-        let known_at = made_at(next) + i64::from(hint.max(if has_synced_root { sync } else { 0 }));
-        // No partner has a bundle from before the founding.
+        let unless_new = |seconds: u32| {
+            let has_older_root = of_kind()
+                .filter(|a| a.status() == AuthorityStatus::Active)
+                .filter(|a| others.contains_key(&a.node_id))
+                .any(|a| made_at(a) + i64::from(seconds) <= made_at(next));
+            if has_older_root { seconds } else { 0 }
+        };
+        // No partner has a bundle from before the founding, but a proxy may have one from before this member.
         let is_founder = directory.cluster().past_epochs.is_empty()
             && directory.member(input.me)?.wanted() == MemberRole::Founding;
+        let partners = match is_founder {
+            true => 0,
+            false => hint.max(unless_new(sync)),
+        };
+        let proxies = match *kind == AuthorityKind::X509 {
+            true => {
+                let configured = unless_new(self.settings.proxy_seconds);
+                proxies::longest_seconds(&directory, configured, input.now)
+            }
+            false => 0,
+        };
+        let known_at = made_at(next) + i64::from(partners.max(proxies));
         let waits = input.now < known_at
-            && !is_founder
+            && (!is_founder || proxies > 0)
             && !signs(input.me)
             && !signs(0)
             && others

@@ -1,4 +1,4 @@
-//! A model of trust: a parent cluster and a department, their hosts, jobs and other verifiers, and a thief.
+//! A model of trust: a parent cluster and a department, their hosts, jobs, Istio proxies and other verifiers, and a thief.
 //!
 //! It runs the real `apply`, both planners, the gate with real certificates, and the rule for who gets a key. Agents,
 //! the ledger of holders and the network are modelled. What each party really trusts and needs is kept apart from what
@@ -32,11 +32,13 @@ mod verifiers;
 
 mod department;
 mod hosts;
+mod mesh;
 mod site;
 mod thief;
 mod world;
 
 use self::hosts::AgentFault;
+use self::mesh::MeshFault;
 use self::world::World;
 
 /// `CHANCERY_MODEL_SEEDS` runs more.
@@ -59,6 +61,31 @@ fn rotations_keep_the_invariants() {
         thefts * 4 > all && unforced * 3 > all && (all < 100 || restarts > 0),
         "{thefts} {unforced} {restarts} of {all}"
     );
+}
+
+#[test]
+fn rotations_wait_for_proxies() {
+    for seed in seeds().step_by(2) {
+        if let Err(violation) = World::run_with_meshes(seed, None) {
+            panic!("seed {seed}: {violation}");
+        }
+    }
+}
+
+#[test]
+fn proxies_that_are_not_awaited_are_found() {
+    for (fault, party) in [
+        (MeshFault::Unrecorded, mesh::MESH_PATH),
+        (MeshFault::ReportsEarly, mesh::PROXIES_BELOW),
+    ] {
+        let violation = seeds().find_map(|seed| World::run_with_meshes(seed, Some(fault)).err());
+        assert!(
+            violation
+                .as_ref()
+                .is_some_and(|text| text.starts_with(party)),
+            "{fault:?}: {violation:?}"
+        );
+    }
 }
 
 /// The faults that ef18eb26 and 080204b8 fixed in the agent. Those of the server are in `tests/planted`.

@@ -12,6 +12,7 @@ use chancery_raft_store::model::{AuthorityKind, ConfirmedServer, RotationReason}
 use crate::department::{ADMIN_PATH, Department, SERVER_PATH, create_entry};
 use crate::facts::{Facts, Settings, date_jump};
 use crate::hosts::{AgentFault, Credential, Host, SVID_TTL};
+use crate::mesh::{LIFETIME, MESH_PATH, Mesh, MeshFault, PROXIES_BELOW};
 use crate::planner::{Cause, Plan, Wait, has_work, plan};
 use crate::preview;
 use crate::site::{KINDS, START, Site};
@@ -78,6 +79,9 @@ pub(crate) struct World {
     department: Department,
     hosts: Vec<Host>,
     caches: Vec<Cache>,
+    mesh: Option<Mesh>,
+    /// The mesh of the department.
+    mesh_below: Option<Mesh>,
     minted: Option<Credential>,
     /// By holder and authority: until when what was minted is valid.
     ledger: BTreeMap<(&'static str, String), i64>,
@@ -98,13 +102,36 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn run(seed: u64, agent_fault: Option<AgentFault>) -> Result<Self, String> {
-        let mut world = Self::new(seed, agent_fault);
-        match world.live() {
-            Ok(()) => Ok(world),
+        Self::new(seed, agent_fault).finish()
+    }
+
+    /// The same with proxies in the parent, in the department, or in both.
+    pub(crate) fn run_with_meshes(seed: u64, fault: Option<MeshFault>) -> Result<Self, String> {
+        let mut world = Self::new(seed, None);
+        let (site, department) = (&mut world.site, &mut world.department);
+        let choice = world.dice.roll(4);
+        // After `istio.max_ttl` was lowered, only the ledger knows the lifetime.
+        if choice == 1 && fault.is_none() {
+            site.settings.proxy_seconds = LIFETIME;
+        }
+        if choice != 0 {
+            world.mesh = Some(Mesh::new(site, fault));
+        }
+        if choice % 2 == 0 && fault != Some(MeshFault::Unrecorded) {
+            let mut mesh = Mesh::new(&mut department.site, fault);
+            mesh.report(&department.site, Some(site));
+            world.mesh_below = Some(mesh);
+        }
+        world.finish()
+    }
+
+    fn finish(mut self) -> Result<Self, String> {
+        match self.live() {
+            Ok(()) => Ok(self),
             Err(violation) => Err(format!(
                 "{violation} at {} s, after:\n{}",
-                world.site.now - START,
-                world.trace.join("\n")
+                self.site.now - START,
+                self.trace.join("\n")
             )),
         }
     }
@@ -172,6 +199,8 @@ impl World {
             department,
             hosts,
             caches,
+            mesh: None,
+            mesh_below: None,
             ledger: BTreeMap::new(),
             agent_fault,
             thief: None,
@@ -311,10 +340,15 @@ impl World {
                     .disrupted
                     .concat();
             self.named.extend(
-                [("OIDC verifiers", "OIDC"), ("Jobs and functions", JOB_PATH)]
-                    .iter()
-                    .filter(|(text, _)| disrupted.contains(text))
-                    .map(|(_, name)| format!("{name} before")),
+                [
+                    ("OIDC verifiers", "OIDC"),
+                    ("Jobs and functions", JOB_PATH),
+                    ("Istio proxies", MESH_PATH),
+                    ("Istio proxies", PROXIES_BELOW),
+                ]
+                .iter()
+                .filter(|(text, _)| disrupted.contains(text))
+                .map(|(_, name)| format!("{name} before")),
             );
         }
         begin.force_after = self.is_forced.then_some(120);
@@ -520,6 +554,7 @@ impl World {
             let _ = self.department.site.write(step);
         }
         self.refresh_caches();
+        self.renew_proxies();
         self.move_thief()?;
         self.check_always()
     }
@@ -591,6 +626,23 @@ impl World {
         }
     }
 
+    fn renew_proxies(&mut self) {
+        if let Some(mesh) = &mut self.mesh {
+            mesh.renew(&mut self.site);
+            for svid in mesh.svids() {
+                let row = self.ledger.entry((MESH_PATH, svid.authority.clone()));
+                let until = row.or_default();
+                *until = svid.until.max(*until);
+            }
+        }
+        if let Some(mesh) = &mut self.mesh_below {
+            let department = &mut self.department;
+            mesh.renew(&mut department.site);
+            let parent = department.is_attached.then_some(&mut self.site);
+            mesh.report(&department.site, parent);
+        }
+    }
+
     /// With the holders as the ledger finds them: all for whom something was signed, unless they have reported since.
     fn facts(&self) -> Facts {
         let mut facts = self.site.facts();
@@ -629,6 +681,8 @@ impl World {
             let is_released = department.is_attached
                 && department.agent.svid.authority != old.id
                 && !department.hosts.iter().any(is_used)
+                && !(self.mesh_below.iter().flat_map(Mesh::svids))
+                    .any(|svid| svid.key == old.id && now < svid.until)
                 && department
                     .site
                     .active(AuthorityKind::X509)
@@ -732,7 +786,18 @@ impl World {
                 .map(|svid| (AuthorityKind::X509, svid))
                 .collect(),
         });
-        hosts.chain(caches).collect()
+        let mut parties = Vec::from_iter(hosts.chain(caches));
+        for (name, mesh) in [(MESH_PATH, &self.mesh), (PROXIES_BELOW, &self.mesh_below)] {
+            let proxies = mesh.iter().flat_map(|mesh| &mesh.proxies);
+            parties.extend(proxies.map(|proxy| Party {
+                name,
+                is_connected: true,
+                kinds: &KINDS[..1],
+                bundle: &proxy.bundle,
+                needs: Vec::from_iter(proxy.svid.iter().map(|svid| (AuthorityKind::X509, svid))),
+            }));
+        }
+        parties
     }
 
     fn check_revocation(&self, id: &str, named: &BTreeSet<String>) -> Result<(), String> {
@@ -742,7 +807,13 @@ impl World {
             .flat_map(|party| party.needs.iter().map(|(_, held)| (party.name, *held)));
         let mut needs = needs.chain(self.minted.iter().map(|svid| (MINTED_PATH, svid)));
         match needs.find(|(name, held)| {
-            held.key == id && self.site.now < held.until && !named.contains(*name)
+            // The parent knows only the department as their holder.
+            let holder = if *name == PROXIES_BELOW {
+                SERVER_PATH
+            } else {
+                name
+            };
+            held.key == id && self.site.now < held.until && !named.contains(holder)
         }) {
             Some((name, _)) => Err(format!("{name} still needs {id}, which is revoked")),
             None => Ok(()),
@@ -862,6 +933,8 @@ fn label(wait: &Wait) -> String {
             path.clone()
         }
         Cause::Verifier(_, Verifier::Jobs) => JOB_PATH.to_owned(),
+        Cause::Verifier(_, Verifier::Proxies) => MESH_PATH.to_owned(),
+        Cause::Verifier(_, Verifier::ProxiesBelow(_)) => PROXIES_BELOW.to_owned(),
         Cause::Verifier(_, Verifier::Partners) => "partners".to_owned(),
         Cause::Verifier(_, Verifier::OidcVerifiers) => "OIDC".to_owned(),
         other => format!("{other:?}"),
