@@ -17,8 +17,10 @@ securityContext: {{ (get (first .).Values (eq (last .) "chancery" | ternary "ser
 {{/* Takes (list $ ANNOTATIONS COMPONENT). */}}
 {{- define "chancery.podMetadata" -}}
 {{- $values := include "chancery.values" . | fromJson -}}
+{{- /* A proxy would wait for a certificate from the server in its own pod. */ -}}
+{{- $outsideMesh := and (first .).Values.istio.enabled (eq (last .) "server") | ternary (dict "sidecar.istio.io/inject" "false" "istio.io/dataplane-mode" "none") dict -}}
 metadata:
-  labels: {{- merge (include "chancery.labels" . | fromYaml) $values.podLabels | toYaml | nindent 4 }}
+  labels: {{- merge (include "chancery.labels" . | fromYaml) $outsideMesh $values.podLabels | toYaml | nindent 4 }}
   annotations: {{- merge (index . 1) $values.podAnnotations (first .).Values.commonAnnotations | toYaml | nindent 4 }}
 {{- end }}
 

@@ -41,6 +41,10 @@
 {{- range $endpoint := list "oidc" "federation" }}
 {{- with get $.Values $endpoint }}{{ if and .enabled .tlsSecret }}{{ $_ := set $certificates $endpoint .tlsSecret }}{{ end }}{{ end }}
 {{- end }}
+{{- $annotations := include "chancery.configAnnotation" $server | fromYaml }}
+{{- $extraRoots := and .Values.istio.enabled .Values.istio.extraRoots }}
+{{- /* The servers read that file only when they start. */}}
+{{- with $extraRoots }}{{ $_ := set $annotations "chancery/istio-extra-roots-sha256" (sha256sum .) }}{{ end }}
 {{- if not (or $values.existingSecret .Values.gitOps) }}
 apiVersion: v1
 kind: Secret
@@ -70,7 +74,7 @@ spec:
   selector:
     matchLabels: {{- include "chancery.selector" $server | nindent 6 }}
   template:
-    {{- include "chancery.podMetadata" (list . (include "chancery.configAnnotation" $server | fromYaml) "server") | nindent 4 }}
+    {{- include "chancery.podMetadata" (list . $annotations "server") | nindent 4 }}
     spec:
       {{- include "chancery.pod" $server | nindent 6 }}
       securityContext: {{ include "chancery.serverPodSecurityContext" . }}
@@ -141,6 +145,9 @@ spec:
             {{- range $endpoint, $_ := $certificates }}
             - {name: {{ $endpoint }}-certificate, mountPath: /run/secrets/{{ $endpoint }}, readOnly: true}
             {{- end }}
+            {{- if $extraRoots }}
+            - {name: istio-extra-roots, mountPath: /run/istio, readOnly: true}
+            {{- end }}
             {{- range $values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -175,6 +182,9 @@ spec:
         {{- range $endpoint, $secret := $certificates }}
         - name: {{ $endpoint }}-certificate
           secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
+        {{- end }}
+        {{- if $extraRoots }}
+        - {name: istio-extra-roots, configMap: {name: {{ include "chancery.fullname" . }}-istio-extra-roots}}
         {{- end }}
         {{- range $values.extraVolumes }}
         - {{ toJson . }}

@@ -38,6 +38,7 @@
 {{- if and $department.existingSecret (not $department.prefix) (not $department.isolated) }}
 {{- fail "department.existingSecret needs department.prefix, such as /shop, or department.isolated=true; see `chancery department show` at the parent" }}
 {{- end }}
+{{- include "chancery.checkIstio" . }}
 {{- if .Values.server.enabled }}
 {{- if or .Values.agent.servers .Values.agent.trustBundle }}
 {{- fail "agent.servers and agent.trustBundle are for servers that run elsewhere; set server.enabled=false, or remove them" }}
@@ -57,7 +58,7 @@
 {{- fail "agent.trustBundle must be the output of `chancery bundle show`; pass it with --set-file agent.trustBundle=FILE" }}
 {{- end }}
 {{- end }}
-{{- range list "oidc.enabled" "federation.enabled" "admin.enabled" "backup.schedule" "backup.existingSecret" "recovery.clusterID" "department.existingSecret" }}
+{{- range list "oidc.enabled" "federation.enabled" "admin.enabled" "istio.enabled" "backup.schedule" "backup.existingSecret" "recovery.clusterID" "department.existingSecret" }}
 {{- if get (splitList "." . | first | get $.Values | default dict) (splitList "." . | last) }}
 {{- fail (printf "%s needs server.enabled=true; configure it where the servers run" .) }}
 {{- end }}

@@ -1,0 +1,74 @@
+{{/* The DNS name by which proxies call and verify the servers. */}}
+{{- define "chancery.istioHost" -}}
+{{ include "chancery.fullname" . }}-istio.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The table `istio` of chancery.toml. */}}
+{{- define "chancery.istioConfig" -}}
+{{- if .Values.istio.enabled }}
+{{- $values := .Values.istio }}
+{{- $host := include "chancery.istioHost" . }}
+istio:
+  address: "0.0.0.0:15012"
+  dns_names: [{{ quote $host }}]
+  max_ttl: {{ quote $values.maxTTL }}
+  {{- if $values.extraRoots }}
+  extra_roots_file: /run/istio/extra-roots.pem
+  {{- end }}
+  clusters:
+    - registrar: {{ quote .Values.clusterName }}
+      cluster_id: {{ quote $values.clusterID }}
+      node_proxies: {{ toJson $values.nodeProxies }}
+      istiod_namespace: {{ quote $values.namespace }}
+      istiod_dns_names:
+        - istiod.{{ $values.namespace }}.svc
+        {{- range $values.revisions }}
+        - istiod-{{ . }}.{{ $values.namespace }}.svc
+        {{- end }}
+      {{- with $values.namespaceSelector }}
+      namespace_selector: {{ quote . }}
+      {{- end }}
+      publish: {{ $values.publish }}
+{{- end }}
+{{- end }}
+
+{{/* The specs of the ClusterSPIFFEIDs for the mesh's pods, as a YAML map by name. */}}
+{{- define "chancery.istioRules" -}}
+{{- if and .Values.istio.enabled .Values.istio.createRules }}
+{{- /* Istio gives this label to sidecars, gateways and waypoints. */}}
+{{- $hasProxy := dict "key" "service.istio.io/canonical-name" "operator" "Exists" }}
+{{- $rules := dict "istio-proxies" (dict "podSelector" (dict "matchExpressions" (list $hasProxy))) }}
+{{- if .Values.istio.nodeProxies }}
+{{- $ambient := dict "matchLabels" (dict "istio.io/dataplane-mode" "ambient") }}
+{{- $hasNotLeft := dict "key" "istio.io/dataplane-mode" "operator" "NotIn" "values" (list "none") }}
+{{- $_ := set $rules "istio-ambient-pods" (dict "podSelector" $ambient) }}
+{{- $_ := set $rules "istio-ambient-namespaces" (dict "namespaceSelector" (deepCopy $ambient) "podSelector" (dict "matchExpressions" (list $hasNotLeft))) }}
+{{- end }}
+{{- range $rules }}
+{{- $_ := set . "spiffeIDTemplate" "spiffe://{{ .TrustDomain }}/ns/{{ .PodMeta.Namespace }}/sa/{{ .PodSpec.ServiceAccountName }}" }}
+{{- if and $.Values.department.prefix (not $.Values.department.isolated) }}
+{{- $own := dict "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" (base $.Values.department.prefix))) }}
+{{- $_ := merge . $own }}
+{{- end }}
+{{- end }}
+{{- toYaml $rules }}
+{{- end }}
+{{- end }}
+
+{{- define "chancery.checkIstio" -}}
+{{- if .Values.istio.enabled }}
+{{- if not .Values.registrar.enabled }}
+{{- fail "istio.enabled needs registrar.enabled, because the registrar's entries decide which pods get a certificate" }}
+{{- end }}
+{{- with .Values.department }}
+{{- if and .prefix (not .isolated) (not (regexMatch "^/ns/[^/]+$" .prefix)) }}
+{{- fail (printf "istio.enabled needs an isolated department, or one with the prefix /ns/NAME: Istio's IDs begin with /ns/, but this department issues only IDs below %s" .prefix) }}
+{{- end }}
+{{- end }}
+{{- with .Values.istio.extraRoots }}
+{{- if or (not (contains "-----BEGIN CERTIFICATE-----" .)) (contains "PRIVATE KEY" .) }}
+{{- fail "istio.extraRoots must be certificates in PEM, without a key; pass it with --set-file istio.extraRoots=FILE" }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
