@@ -1,4 +1,6 @@
-"""Runs Envoy with the settings that docs/guides/kubernetes/istio.md gives an Istio sidecar. Istio itself does not run.
+"""Runs Envoy with the settings that docs/guides/kubernetes/istio.md gives a sidecar that uses the agent's socket.
+
+Istio itself does not run here; tests/parts/istio runs it, with the guide's other blocks.
 
 Needs curl, and programs in CHANCERY_BIN_DIR or from `make build`.
 """
@@ -25,7 +27,6 @@ def main() -> None:
     for check in (check_own_trust_domain, check_federation):
         with workspace() as shell:
             check(page, shell)
-    page.finish()
     print("ok")
 
 
@@ -74,18 +75,19 @@ class Sidecar:
     """The proxy of the pod `web` in the namespace `prod`. It has one inbound port for each policy, and an outbound port that leads to itself."""
 
     def __init__(self, page: Page, shell: Shell, entry_flags: str) -> None:
-        operator = page.block("apiVersion: install.istio.io")
-        trust_domain = value(operator, "trustDomain")
-        self.id = value(page.block("csiDriver:"), "spiffeIDTemplate")
+        values = page.block("# istiod-socket.yaml")
+        trust_domain = value(values, "trustDomain")
+        self.id = value(page.block("# socket.yaml"), "spiffeIDTemplate")
         for field, text in {"TrustDomain": trust_domain, "PodMeta.Namespace": "prod", "PodSpec.ServiceAccountName": "web"}.items():
             self.id = self.id.replace(f"{{{{ .{field} }}}}", text)
-        principal = value(page.block("apiVersion: security.istio.io"), "principals")
+        principal = value(page.block("# policies.yaml"), "principals").split(",")[0]
         policies = LOOSE_POLICIES | {"principals": {"exact": f"spiffe://{principal}"}}
         self.shell, (self.outbound, *ports) = shell, free_ports(len(policies) + 1)
         self.ports = dict(zip(policies, ports, strict=True))
 
         peers = [{"prefix": f"spiffe://{trust_domain}/"}, {"prefix": f"{PARTNER}/"}]
-        socket = {"pipe": {"path": f"{shell.folder}/public/{value(operator, 'WORKLOAD_IDENTITY_SOCKET_FILE')}"}}
+        [socket_name] = set(re.findall(r"WORKLOAD_IDENTITY_SOCKET_FILE, value: ([\w.]+)", values))
+        socket = {"pipe": {"path": f"{shell.folder}/public/{socket_name}"}}
         proxy = typed("filters.network.tcp_proxy.v3.TcpProxy", stat_prefix="outbound", cluster="web")
         config = {
             # A sidecar's metadata has the annotations of its pod, which can be large.

@@ -114,6 +114,8 @@ class Api:
 
     def __init__(self) -> None:
         context = ssl.create_default_context(cafile=PKI / "ca.crt")
+        # The test cluster's CA has no key usage, which Python 3.13 and newer require by default.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         context.load_cert_chain(PKI / "admin.crt", PKI / "admin.key")
         self.connection = http.client.HTTPSConnection("127.0.0.1", context=context, timeout=60)
 
