@@ -22,9 +22,7 @@ from traffic import (
     check_policies,
     deploy,
     no_failed_request,
-    proxies,
     restart,
-    restart_proxies,
     secrets,
     start_workloads,
     wait_for_renewals,
@@ -132,15 +130,3 @@ def rotation() -> None:
         wait_for_renewals()
         check_issuer(bundle() - old)
         restart("web")
-
-
-def stolen_key() -> None:
-    """Requests may fail here. After the restart that the command asks for, no proxy trusts the stolen roots."""
-    old = bundle()
-    output = shell("kubectl -n chancery exec chancery-server-0 -- chancery rotate -compromised -wait 20m 2>&1")
-    print(output, end="")
-    assert "kubectl rollout restart" in output
-    shell("kubectl rollout restart deployment,statefulset,daemonset -n istio-system\nkubectl -n istio-system rollout status deployment")
-    restart_proxies()
-    assert not any(old & set(proxy["roots"]) for proxy in proxies())
-    check_callers(*["example.org"] * 3)

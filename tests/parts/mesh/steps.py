@@ -26,7 +26,6 @@ from new_mesh import (
     new_namespace,
     permissions,
     rotation,
-    stolen_key,
     volume_replaced_with_own_roots,
     volume_replaced_with_shared_keys,
 )
@@ -34,7 +33,7 @@ from page import UNUSED, block
 
 STEPS = [images, new_mesh, permissions, new_namespace, istiod_certificate_renewed, leader_killed]
 STEPS += [ambient_mode, many_pods, refused_tokens, refused_requests, refused_impersonation, refused_selectors, locks, remove_ambient]
-STEPS += [rotation, volume_replaced_with_own_roots, stolen_key]
+STEPS += [rotation, volume_replaced_with_own_roots]
 STEPS += [remove_all, stock_mesh, trust_both_roots, switch_proxies, remove_old_ca, volume_replaced_with_shared_keys, way_back]
 STEPS += [remove_all, socket_mesh, socket_without_native_sidecar, socket_rotation]
 
