@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use chancery_raft_store::Directory;
+use chancery_raft_store::apply::token_of_parent;
 use chancery_raft_store::model::{Department, Entry};
 
 /// Entries that one message names.
@@ -102,6 +103,12 @@ fn check_parent(directory: &Directory, entry: &Entry) -> Result<(), String> {
     let Some(owner) = directory.departments().of_path(parent).filter(is_foreign) else {
         return Ok(());
     };
+    if let Some(creator) = token_holder(directory, parent) {
+        return Err(format!(
+            "{creator} has created an unused join token for {parent}, so any host with that token would receive this entry \
+             too; find the token with `chancery invite list`, and revoke it or let its host join first"
+        ));
+    }
     let others = directory
         .entries_named(parent)
         .filter(|other| !other.names_hosts() && other.parent_path != *parent);
@@ -113,6 +120,15 @@ fn check_parent(directory: &Directory, entry: &Entry) -> Result<(), String> {
         )),
         None => Ok(()),
     }
+}
+
+/// A caller with roles who can still give this name to a host of their choice.
+fn token_holder<'a>(directory: &'a Directory, name: &'a str) -> Option<&'a str> {
+    directory.entries_named(name).find_map(|alias| {
+        let token = directory.join_token(&token_of_parent(&alias.parent_path)?)?;
+        let creator = token.creator.as_deref()?;
+        creator.principal.is_some().then_some(creator.id.as_str())
+    })
 }
 
 /// Which other entries get the rights of this one, if they may be those of a department's editors.

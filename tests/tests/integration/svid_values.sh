@@ -96,7 +96,7 @@ entries:
     claims:
       groups: [readers]
 YAML
-    at 1 apply shop.yaml -yes
+    prints 'subject.*OU=shop' at 1 apply shop.yaml -yes
     at 1 plan shop.yaml
     at 1 export >exported.yaml
     grep readers exported.yaml
@@ -128,6 +128,8 @@ department() {
     as rita token generate -spiffeID "$S/shop/hosts"
 
     # Values of an administrator of the cluster protect the entry and its hosts.
+    refuses 'rita has created an unused join token' at 1 entry update "${web[@]}" -claim groups=admins
+    at 1 invite revoke "$(at 1 invite list | awk '/shop\/hosts/ { print $1 }')"
     at 1 entry update "${web[@]}" -claim groups=admins
     refuses 'nor change an entry that has it' as rita entry update "${web[@]}" -selector unix:uid:2
     refuses 'nor change an entry that has it' as rita entry update "${web[@]}" -claim ''
