@@ -4,7 +4,7 @@ use chancery_admin_client::error::CliError;
 use chancery_admin_client::paint::{Paint, Tone};
 use chancery_admin_client::session::Session;
 use chancery_admin_client::{output, text};
-use chancery_api::chancery::set::v1::Action;
+use chancery_api::chancery::set::v1::{Action, Kind};
 use chancery_base::printable;
 use chancery_manifest::{ChangedField, changed_fields, kind_name};
 use serde_json::{Value, json};
@@ -124,7 +124,7 @@ fn change_text(change: &Change<'_>, sign: char, tone: Tone, paint: Paint) -> Str
     };
     let mut fields = fields(change);
     // The first line has the name, which for a binding is all there is.
-    fields.retain(|field| !["name", "role", "subject", "department"].contains(&field.name));
+    fields.retain(|field| field.name != "name" && change.kind != Kind::RoleBinding);
     let width = fields
         .iter()
         .map(|field| field.name.len())
