@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import load_der_private_key
 
 from . import _messages, _workload_api, tls
 from ._jwt import PARSE_ERRORS
-from .errors import CallError, ConfigurationError, UnavailableError
+from .errors import CallError, ConfigurationError, PermissionDeniedError, UnavailableError
 from .locks import Locks, WatcherWithLocks
 
 _MAX_JWT_SVIDS = 64
@@ -123,12 +123,17 @@ class X509Source(WatcherWithLocks[_messages.X509SVIDResponse], SvidHolder):
         if self._spiffe_id in self._svids:
             self._select(self._spiffe_id)
         elif self._spiffe_id is not None or not self._svids:
+            self._jwts.clear()
             self._problem = (
                 f"this process has no identity {self._spiffe_id}, but {listed(self._svids) or 'none'}; "
                 "correct `spiffe_id=`, or create a registration entry"
             )
             return
         self._set_ready()
+
+    def _on_error(self, error: Exception) -> None:
+        if isinstance(error, PermissionDeniedError):
+            self._jwts.clear()
 
     def _select(self, spiffe_id: str) -> None:
         svid = self._svids.get(spiffe_id)

@@ -3,7 +3,8 @@
 import time
 
 import pytest
-from test_locks import LOCKED, WATCH, api, change, source_of
+from harness import eventually
+from test_locks import FETCH_SVID, LOCKED, WATCH, api, change, source_of
 from test_verifiers import JWK, JWKS, ODD_VALUES, sign
 from workload_api import PERMISSION_DENIED, UNAVAILABLE
 
@@ -81,3 +82,14 @@ async def test_jwt_svid_keeps_a_valid_token_only_while_the_agent_is_unavailable(
             await source.jwt_svid("db")
         monkeypatch.setattr(x509_source, "_REPLACE_SECONDS", 0.01)
         assert await source.jwt_svid("db") == first
+
+
+async def test_jwt_svid_after_the_identity_is_withdrawn_raises(api):
+    api.send(WATCH, change())
+    api.send(FETCH, _messages.JWTSVIDResponse(svids=[_messages.JWTSVID(svid=token())]), 0, PERMISSION_DENIED)
+    async with source_of(api) as source:
+        await source.jwt_svid("db")
+        api.send(FETCH_SVID, PERMISSION_DENIED)
+        await eventually("the next stream", lambda: api.calls[FETCH_SVID] > 1)
+        with pytest.raises(PermissionDeniedError):
+            await source.jwt_svid("db")
