@@ -235,7 +235,8 @@ impl Problem {
             | Code::NotFound
             | Code::FailedPrecondition
             | Code::Unimplemented => Self::Invalid(connection.failure(status)),
-            _ => Self::Unavailable(connection.failure(status)),
+            // The text has a line for each server.
+            _ => Self::Unavailable(connection.failure(status).replace('\n', " ")),
         }
     }
 

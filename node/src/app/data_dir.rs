@@ -67,7 +67,7 @@ pub(crate) fn lock_data_dir(dir: &Path) -> anyhow::Result<LockedDataDir> {
             Ok(locked)
         }
         Err(rustix::io::Errno::WOULDBLOCK) => bail!(
-            "another process uses the data directory {}: stop it first, or give this server a data_dir of its own",
+            "another process uses the data directory {}: stop it first. A second server on this machine needs a data_dir of its own",
             dir.display()
         ),
         Err(error) => Err(error).with_context(|| format!("cannot lock {}", path.display())),
