@@ -21,11 +21,11 @@ impl Policy {
     /// Reads `[tls]`.
     pub fn read(file: &mut ConfigFile) -> Self {
         let version = file.or("tls.min_version", one_of(&["1.2", "1.3"]), "\"1.2\"",
-            "Lowest [TLS version](reference/tls.md) of all listeners, and of calls to peers, servers and parents.");
+            "Lowest [TLS version](guides/settings.md#tls) of all listeners, and of calls to peers, servers and parents.");
         let suites = file.optional("tls.cipher_suites", texts(64), "all",
-            "Allowed [cipher suites](reference/tls.md#names) of these connections. At least one must be for TLS 1.3.");
+            "Allowed [cipher suites](guides/settings.md#tls) of these connections. At least one must be for TLS 1.3.");
         let groups = file.optional("tls.key_exchange_groups", texts(64), "all; listeners omit `SecP256r1MLKEM768`",
-            "Allowed [key exchange groups](reference/tls.md#names) of these connections.");
+            "Allowed [key exchange groups](guides/settings.md#tls) of these connections.");
         Self::default().overridden(file, "tls", Some(version), suites, groups)
     }
 
@@ -33,7 +33,7 @@ impl Policy {
     #[must_use]
     pub fn read_web(&self, file: &mut ConfigFile) -> Self {
         let version = file.optional("tls.web.min_version", one_of(&["1.2", "1.3"]), "`tls.min_version`",
-            "Lowest TLS version of the [OIDC listener and the bundle endpoint](reference/tls.md#public-endpoints).");
+            "Lowest TLS version of the [OIDC listener and the bundle endpoint](guides/settings.md#public-endpoints).");
         let suites = file.optional("tls.web.cipher_suites", texts(64), "`tls.cipher_suites`",
             "Allowed cipher suites of these two listeners.");
         let groups = file.optional("tls.web.key_exchange_groups", texts(64), "`tls.key_exchange_groups`",
@@ -89,8 +89,9 @@ impl Policy {
             known.iter().find(is_named).copied()
         };
         for name in names.iter().filter(|name| find(name).is_none()) {
-            let why =
-                format!("{name:?} is not supported and is skipped; see docs/reference/tls.md");
+            let why = format!(
+                "{name:?} is not supported and is skipped; see docs/guides/settings.md#tls"
+            );
             self.warnings.push(Problem::new(path, why));
         }
         names.iter().filter_map(find).collect()
