@@ -1,7 +1,7 @@
 //! What stays valid after a lock or a rekey: where, and until when.
 
 use chancery_api::chancery::lock::v1 as api;
-use chancery_inspect::disruption::{RESTART_PROXIES, list};
+use chancery_inspect::disruption::list;
 use chancery_inspect::downstream_keys;
 use chancery_raft_store::command::SetLocks;
 use chancery_raft_store::model::{AuthorityKind, Lock, LockKind};
@@ -48,10 +48,10 @@ impl Planner<'_> {
         let is_of_svids = |lock: &Lock| lock.kind() != LockKind::Person;
         if directory.meshes(self.now).next().is_some() && self.visible(command).any(is_of_svids) {
             effect.remaining.push(remaining(
-                format!(
-                    "Certificates in the Istio mesh, until they expire: its proxies know neither locks nor rekeys. A stolen token of a pod gets \
-                     new ones until that pod is deleted, or its ID or node is locked. To replace tokens and certificates, {RESTART_PROXIES}."
-                ),
+                "Certificates in the Istio mesh, until they expire, and their open connections, without a limit: its proxies know neither locks \
+                 nor rekeys. Delete the pods of this ID or node with `kubectl delete pod`, which also ends their tokens; a rolling restart leaves \
+                 locked pods running. To stop a stolen certificate at once, deny its principal with an AuthorizationPolicy."
+                    .to_owned(),
                 &[],
             ));
         }

@@ -202,7 +202,10 @@ async fn create_certificate_obeys_locks_and_departments() -> anyhow::Result<()> 
 
     let (stop, resume) = lock(&format!("-spiffeID {WEB}"));
     let said = stops(&stop, "locked", &resume).await?;
-    ensure!(said.contains("kubectl rollout restart"), "{said}");
+    ensure!(
+        said.contains("open connections") && said.contains("kubectl delete pod"),
+        "{said}"
+    );
 
     // Without an agent, the error names the other way.
     let of_node = format!("-spiffeID spiffe://example.org/spire/istio/a/node/{NODE}");
