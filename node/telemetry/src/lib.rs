@@ -418,6 +418,10 @@ mod tests {
             published_jwt_keys(1);
             token_request("ok");
             platform_request("a", "ok");
+            istio_request("a", "OK");
+            failure_tolerance(1);
+            hosts(2, 1);
+            unhealthy_hosts(1);
         });
         let text = page(&recorder.handle());
         // The transport, the plugins and the signer record these themselves.

@@ -1,7 +1,7 @@
 //! `chancery dev`, as its users run it.
 
-mod commands;
 mod applications;
+mod commands;
 mod explain;
 mod run;
 mod tutorial;

@@ -109,6 +109,8 @@ impl Site {
                 .conditions;
             // The simulated hosts of each round end with it, and the cluster rightly reports that.
             conditions.retain(|found| !["hosts_silent", "hosts_vanished"].contains(&&*found.name));
+            // Only a later round revokes the root that this one has tainted.
+            conditions.retain(|found| found.name != "tainted_authority_trusted");
             check_empty(socket, &conditions)?;
         }
         for Daemon { socket, .. } in &self.agents {
