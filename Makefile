@@ -205,7 +205,7 @@ estate: setup-release setup-demo ## ten million workloads in ten departments, an
 	@$(BUILD_DIST) --bin chancery-estate
 	@$$(scripts/bin-dir)/chancery-estate $(ARGS)
 
-fleet: ## 50,000 hosts on three servers, and the loss of one; about 8 minutes (ARGS="--help": sizes)
+fleet: ## 50,000 hosts on three servers, and the loss of one; over 20 minutes on two cores (ARGS="--help": sizes)
 	@[ -n "$$CHANCERY_BIN_DIR" ] || $(MAKE) --no-print-directory dist >&2
 	@CHANCERY_BIN_DIR="$${CHANCERY_BIN_DIR:-$$(scripts/bin-dir)}" scripts/fleet $(ARGS)
 
