@@ -94,7 +94,9 @@ impl Node {
             () = stop.received() => return Ok(None),
         }
         admin_port.formed();
-        let peer_port = TcpPort::bind(config.peer.address).context("[peer] address")?;
+        let peer_port = TcpPort::bind_after_close(config.peer.address)
+            .await
+            .context("[peer] address")?;
         Ok(Some(peer_port))
     }
 

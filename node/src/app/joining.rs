@@ -71,7 +71,9 @@ impl Node {
         self.check_defaults(config)?;
         admin_port.formed();
         // Formation has closed the port.
-        let peer_port = TcpPort::bind(config.peer.address).context("[peer] address")?;
+        let peer_port = TcpPort::bind_after_close(config.peer.address)
+            .await
+            .context("[peer] address")?;
         Ok(Some(peer_port))
     }
 

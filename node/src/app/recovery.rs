@@ -100,7 +100,9 @@ pub(super) async fn replace_cluster(
         from_node = node.record.node_id,
         folder = %kept_in.unwrap_or_default().display(),
     );
-    let peer_port = TcpPort::bind(config.peer.address).context("[peer] address")?;
+    let peer_port = TcpPort::bind_after_close(config.peer.address)
+        .await
+        .context("[peer] address")?;
     Ok(Some(peer_port))
 }
 

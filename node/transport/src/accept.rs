@@ -44,6 +44,8 @@ const CLOSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause between attempts to bind a port again.
 const REBIND_WAIT: Duration = Duration::from_millis(200);
+/// Longest wait for child processes to close their copies of a port.
+const RELEASE_LIMIT: Duration = Duration::from_secs(10);
 /// How long a refused connection is a condition.
 const REFUSED_FOR: Duration = Duration::from_secs(10);
 /// How long a full port serves an anonymous client, and how long its last calls may take then.
@@ -97,6 +99,23 @@ impl TcpPort {
             Ok(Self { socket, address })
         };
         bind().map_err(|source| ListenError::Bind { address, source })
+    }
+
+    /// Binds an address on which this process has listened until now. A child process that is just starting, such as
+    /// a plugin, has a copy of every socket until it executes its program. So the address may be in use for a moment.
+    ///
+    /// # Errors
+    /// [`ListenError::Bind`].
+    pub async fn bind_after_close(address: SocketAddr) -> Result<Self, ListenError> {
+        let end = Instant::now() + RELEASE_LIMIT;
+        loop {
+            match Self::bind(address) {
+                Err(ListenError::Bind { source, .. })
+                    if source.kind() == io::ErrorKind::AddrInUse && Instant::now() < end => {}
+                bound => return bound,
+            }
+            tokio::time::sleep(REBIND_WAIT).await;
+        }
     }
 
     /// The bound address.
@@ -646,6 +665,18 @@ mod tests {
     use tokio::io::AsyncWriteExt as _;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn bind_after_close_waits_for_a_copy_of_the_listener_but_not_forever() {
+        let reserved = TcpPort::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let address = reserved.local_addr();
+        let copy = std::net::TcpListener::bind(address).unwrap();
+        TcpPort::bind_after_close(address).await.unwrap_err();
+        let (bound, ()) = tokio::join!(biased; TcpPort::bind_after_close(address), async {
+            drop(copy);
+        });
+        assert_eq!(bound.unwrap().local_addr(), address);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn while_connected_client_disconnects_returns_left() {
