@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::net::TcpListener;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
@@ -20,6 +21,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use serde_json::Value;
+use tokio::net::TcpSocket;
 
 use crate::tls::{Trust, connect_admin};
 
@@ -207,13 +209,34 @@ impl Ports {
                 continue;
             }
             let first = 20_000 + block * 50;
-            let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
+            let is_free = |port| bind_only(Ipv4Addr::LOCALHOST, port).is_ok();
             if (first..first + 50).all(is_free) {
                 return Ok(Self { first, _lock: lock });
             }
         }
         bail!("no 50 consecutive ports are free between 20000 and 30000")
     }
+}
+
+/// A port on which a program can listen. It stays bound until the test's process ends, so the kernel gives it to no
+/// other test and to no client. The program must set `SO_REUSEADDR`, as servers do.
+///
+/// # Errors
+/// No port is free.
+pub fn reserved_port() -> anyhow::Result<u16> {
+    static HELD: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
+    let socket = bind_only(Ipv4Addr::UNSPECIFIED, 0)?;
+    let port = socket.local_addr()?.port();
+    chancery_base::lock(&HELD).push(socket);
+    Ok(port)
+}
+
+/// The socket does not listen, so neither it nor its copy in a child process keeps a server from using the port.
+fn bind_only(ip: Ipv4Addr, port: u16) -> std::io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((ip, port).into())?;
+    Ok(socket)
 }
 
 /// Sends a signal to a process.

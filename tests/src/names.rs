@@ -25,9 +25,7 @@ impl AllNodes {
     /// # Errors
     /// An address is in use.
     pub async fn new(cluster: &Cluster, leading: &[usize]) -> anyhow::Result<Self> {
-        let any = TcpListener::bind((Ipv4Addr::new(127, 0, 0, LAST[0]), 0)).await?;
-        let port = any.local_addr()?.port();
-        drop(any);
+        let port = crate::cluster::reserved_port()?;
         let mut ways = JoinSet::new();
         for n in leading {
             let from = SocketAddr::from((Ipv4Addr::new(127, 0, 0, LAST[*n]), port));

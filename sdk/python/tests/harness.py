@@ -107,8 +107,13 @@ def shows(output: str, text: str) -> bool:
 
 
 def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
+    """The port stays bound without listening, so the kernel gives it to nobody else. A server with SO_REUSEADDR can use it."""
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    port: int = reservation.getsockname()[1]
+    reservation.detach()
+    return port
 
 
 def pid_of(process: dict[str, str]) -> int:

@@ -154,6 +154,15 @@ def eventually(check: Callable[[], T], limit: float = 60) -> T:
         time.sleep(0.2)
 
 
+def free_port() -> int:
+    """The port stays bound without listening, so the kernel gives it to nobody else. A server with SO_REUSEADDR can use it."""
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    port: int = reservation.getsockname()[1]
+    reservation.detach()
+    return port
+
+
 def free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+    return [free_port() for _ in range(count)]

@@ -426,16 +426,12 @@ fn configuration_in(like: &Node, dir: &Path) -> anyhow::Result<PathBuf> {
     let home = like.config.parent().context("a folder")?;
     let text = std::fs::read_to_string(&like.config)?;
     let text = text.replace(&home.display().to_string(), &dir.display().to_string());
-    // Open until all ports are chosen, so that they differ.
-    let mut listeners = Vec::new();
     let lines = text.lines().map(|line| {
         if !line.starts_with("address = ") {
             return Ok(line.to_owned());
         }
-        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
-        let free = listener.local_addr()?;
-        listeners.push(listener);
-        Ok(format!("address = \"{free}\""))
+        let port = chancery_tests::cluster::reserved_port()?;
+        Ok(format!("address = \"127.0.0.1:{port}\""))
     });
     let lines: Vec<String> = lines.collect::<anyhow::Result<_>>()?;
     let config = dir.join("chancery.toml");

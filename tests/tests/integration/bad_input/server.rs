@@ -1,6 +1,5 @@
 //! Server starts that must fail.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -78,11 +77,9 @@ pub(crate) struct Setup {
 
 impl Setup {
     pub(crate) fn new() -> anyhow::Result<Self> {
-        // Bind all ports at once, so that they differ.
-        let held = [(); 4].map(|()| TcpListener::bind("127.0.0.1:0"));
         let mut ports = [0; 4];
-        for (port, held) in ports.iter_mut().zip(held) {
-            *port = held?.local_addr()?.port();
+        for port in &mut ports {
+            *port = chancery_tests::cluster::reserved_port()?;
         }
         Ok(Self {
             dir: tempfile::Builder::new()

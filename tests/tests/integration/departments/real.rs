@@ -85,6 +85,8 @@ fn login_in_chromium_gives_the_roles_of_the_groups() -> anyhow::Result<()> {
 #[test]
 fn demo_departments_ends_with_ok() -> anyhow::Result<()> {
     let mut demo = Command::new(root().join("scripts/demo-departments"));
+    let ports = chancery_tests::cluster::Ports::reserve()?;
+    demo.env("CHANCERY_DEMO_PORT", ports.first().to_string());
     let output = demo.env("CHANCERY_BIN_DIR", bin_dir()?).output()?;
     ensure!(
         output.status.success() && text(&output).contains("demo-departments: ok"),
