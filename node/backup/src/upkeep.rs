@@ -53,7 +53,7 @@ pub struct Upkeep {
     pub channels: PeerChannels,
     /// This server's files.
     pub folder: Folder,
-    /// Whether the package's units write backups. Otherwise none is overdue before the first.
+    /// Whether the package's units write backups. Otherwise the first one is overdue only after a day.
     pub is_packaged: bool,
     /// For a server that writes its backups itself.
     pub write: Option<WriteBackup>,
@@ -126,10 +126,8 @@ impl Upkeep {
             if let Some(at) = status.full_written_at.max(status.state_saved_at) {
                 chancery_telemetry::last_backup(at.unsigned_abs());
             }
-            // Without the package, the administrator has a day to set up backups.
-            let is_forgotten = due_since.elapsed().as_secs() > AGE_MAX_S;
-            let is_expected = self.is_packaged || seen.last.written_at.is_some() || is_forgotten;
-            let overdue = due.filter(|_| is_expected && due_since.elapsed() > OVERDUE_AFTER);
+            let overdue =
+                due.filter(|_| is_overdue(due_since.elapsed(), self.is_packaged, &seen.last));
             let problem = match self.fetch_newer_key(&status).await.and(seen.key) {
                 Err(error) => Some(format!("{error:#}")),
                 Ok(_) => seen.last.failure.or(overdue.map(str::to_owned)),
@@ -290,6 +288,15 @@ impl Upkeep {
     }
 }
 
+/// Whether a backup that has been due for this long is a condition.
+fn is_overdue(due_for: Duration, is_packaged: bool, last: &LastFullBackup) -> bool {
+    match is_packaged || last.written_at.is_some() {
+        true => due_for > OVERDUE_AFTER,
+        // The administrator has a day to set up backups.
+        false => due_for.as_secs() > AGE_MAX_S,
+    }
+}
+
 /// Uses `key` from now on, unless this server has a newer one.
 fn adopt(folder: &Folder, mut key: WriterKey, cluster_id: &str) -> anyhow::Result<()> {
     cluster_id.clone_into(&mut key.cluster_id);
@@ -324,6 +331,29 @@ impl BackupPeer for PeerService {
                 key: key.to_bytes().to_vec(),
             })),
             _ => Err(Status::not_found("this node has no key for full backups")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn is_overdue_first_backup_without_the_package_has_27_hours() {
+        let none = LastFullBackup::default();
+        let written = LastFullBackup {
+            written_at: Some(1),
+            ..LastFullBackup::default()
+        };
+        for (is_packaged, last, limit) in [
+            (false, &none, 27 * 3_600),
+            (true, &none, 600),
+            (false, &written, 600),
+        ] {
+            let found = [limit, limit + 1]
+                .map(|seconds| is_overdue(Duration::from_secs(seconds), is_packaged, last));
+            assert_eq!(found, [false, true], "{is_packaged} {limit}");
         }
     }
 }
