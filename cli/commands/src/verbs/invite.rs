@@ -256,10 +256,10 @@ impl Verb {
                 host,
             ),
             Self::List { common } => Session::run(&common, host, async |session| {
-                list(session, View::List).await
+                INVITATIONS.print(session, View::List).await
             }),
             Self::Show(Named { name, common }) => Session::run(&common, host, async |session| {
-                list(session, View::Show(&name)).await
+                INVITATIONS.print(session, View::Show(&name)).await
             }),
             Self::Revoke { id, common } => Session::run(&common, host, async |session| {
                 let mut client = InvitationsClient::new(session.channel().await?);
@@ -358,7 +358,7 @@ async fn own_department(session: &mut Session<'_, '_>) -> Result<Option<String>,
     Ok(list.own.map(|own| own.name))
 }
 
-pub(super) async fn all_pages(
+async fn all_pages(
     session: &mut Session<'_, '_>,
 ) -> Result<api::ListInvitationsResponse, CliError> {
     let mut client = InvitationsClient::new(session.channel().await?);
@@ -373,15 +373,45 @@ pub(super) async fn all_pages(
     Ok(all)
 }
 
-async fn list(session: &mut Session<'_, '_>, view: View<'_>) -> Result<(), CliError> {
-    let mut all = all_pages(session).await?;
-    view.select("invite", &mut all.invitations, |invitation, name| {
-        invitation.id == name || invitation.name == name
-    })?;
-    let (now, paint) = (session.now_unix_s(), session.paint());
-    session.print("chancery.invite.v1.ListInvitationsResponse", &all, || {
+/// What `list` and `show` of a command print.
+pub(super) struct Listing {
+    command: &'static str,
+    /// `None` for all kinds.
+    kind: Option<&'static str>,
+    headings: &'static [&'static str],
+    if_empty: &'static str,
+}
+
+#[rustfmt::skip]
+const INVITATIONS: Listing = Listing {
+    command: "invite",
+    kind: None,
+    headings: &["ID", "KIND", "NAME", "ROLE", "DEPARTMENT", "USES LEFT", "INVITER", "EXPIRES"],
+    if_empty: "There are no unused invitations or tokens.\n",
+};
+
+pub(super) const JOIN_TOKENS: Listing = Listing {
+    command: "token",
+    kind: Some("join-token"),
+    headings: &["ID", "NAME", "DEPARTMENT", "EXPIRES"],
+    if_empty: "There are no unused join tokens.\n",
+};
+
+impl Listing {
+    pub(super) async fn print(
+        &self,
+        session: &mut Session<'_, '_>,
+        view: View<'_>,
+    ) -> Result<(), CliError> {
+        let mut all = all_pages(session).await?;
+        all.invitations
+            .retain(|invitation| self.kind.is_none_or(|kind| invitation.kind == kind));
+        view.select(self.command, &mut all.invitations, |invitation, name| {
+            invitation.id == name || invitation.name == name
+        })?;
+        let (now, paint) = (session.now_unix_s(), session.paint());
         let rows = all.invitations.iter().map(|i| {
-            [
+            let cells = [
                 &i.id,
                 &i.kind,
                 &i.name,
@@ -391,25 +421,16 @@ async fn list(session: &mut Session<'_, '_>, view: View<'_>) -> Result<(), CliEr
                 &i.inviter,
                 &text::relative(i.expires_at, now),
             ]
-            .map(|cell| text::or(cell, "-"))
-            .to_vec()
+            .map(|cell| text::or(cell, "-"));
+            let columns = INVITATIONS.headings.iter().zip(cells);
+            let shown = columns.filter(|(heading, _)| self.headings.contains(heading));
+            Vec::from_iter(shown.map(|(_, cell)| cell))
         });
-        Ok(match all.invitations.is_empty() {
-            true => "There are no unused invitations or tokens.\n".to_owned(),
-            false => view.text(
-                &[
-                    "ID",
-                    "KIND",
-                    "NAME",
-                    "ROLE",
-                    "DEPARTMENT",
-                    "USES LEFT",
-                    "INVITER",
-                    "EXPIRES",
-                ],
-                rows,
-                paint,
-            ),
+        session.print("chancery.invite.v1.ListInvitationsResponse", &all, || {
+            Ok(match all.invitations.is_empty() {
+                true => self.if_empty.to_owned(),
+                false => view.text(self.headings, rows, paint),
+            })
         })
-    })
+    }
 }

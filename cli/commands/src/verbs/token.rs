@@ -3,12 +3,11 @@
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::session::{Common, Session, request};
-use chancery_admin_client::text;
 use chancery_api::spire::api::server::agent::v1::CreateJoinTokenRequest;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use clap::{Args, Subcommand};
 
-use super::invite;
+use super::invite::JOIN_TOKENS;
 use crate::filter;
 use crate::view::{Named, View};
 
@@ -56,10 +55,10 @@ impl Verb {
                 verb.generate(session).await
             }),
             Self::List(common) => Session::run(&common, host, async |session| {
-                list(session, View::List).await
+                JOIN_TOKENS.print(session, View::List).await
             }),
             Self::Show(Named { name, common }) => Session::run(&common, host, async |session| {
-                list(session, View::Show(&name)).await
+                JOIN_TOKENS.print(session, View::Show(&name)).await
             }),
         }
     }
@@ -89,30 +88,4 @@ impl Generate {
             Ok(text)
         })
     }
-}
-
-async fn list(session: &mut Session<'_, '_>, view: View<'_>) -> Result<(), CliError> {
-    let mut all = invite::all_pages(session).await?;
-    all.invitations
-        .retain(|invitation| invitation.kind == "join-token");
-    view.select("token", &mut all.invitations, |token, name| {
-        token.id == name || token.name == name
-    })?;
-    let (now, paint) = (session.now_unix_s(), session.paint());
-    let rows = all.invitations.iter().map(|token| {
-        [
-            &token.id,
-            &token.name,
-            &token.department,
-            &text::relative(token.expires_at, now),
-        ]
-        .map(|cell| text::or(cell, "-"))
-        .to_vec()
-    });
-    session.print("chancery.invite.v1.ListInvitationsResponse", &all, || {
-        Ok(match all.invitations.is_empty() {
-            true => "There are no unused join tokens.\n".to_owned(),
-            false => view.text(&["ID", "NAME", "DEPARTMENT", "EXPIRES"], rows, paint),
-        })
-    })
 }
