@@ -25,6 +25,7 @@ mod issuance;
 mod istio;
 mod joining;
 mod kubernetes;
+mod locations;
 mod log_file;
 mod metrics_svids;
 mod node;
@@ -310,6 +311,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
         ));
     }
     serve_web(&parts, ports.web, &api, &stop_api, &mut tasks)?;
+    istio::report_turned_off(&parts, &mut tasks);
     if let Some(ca) = &api.istio {
         istio::serve_istio(&parts, ca, ports.istio, &stop_api, &mut tasks);
     }

@@ -45,6 +45,28 @@ pub struct IdentityRecord {
     pub diverged: bool,
     /// A copy of [`crate::model::Cluster::has_safe_defaults`], which the node needs before it opens its store.
     pub has_safe_defaults: bool,
+    /// What the node used at its last start; `None` if that is unknown.
+    pub locations: Option<Locations>,
+}
+
+/// Where a node keeps the data that is not in its data directory. A text is empty if it does not apply.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Locations {
+    /// `keys.backend`.
+    #[prost(string, tag = "1")]
+    pub key_backend: String,
+    /// Absolute path of the directory with key files.
+    #[prost(string, tag = "2")]
+    pub key_directory: String,
+    /// Label of the PKCS#11 token.
+    #[prost(string, tag = "3")]
+    pub token_label: String,
+    /// Serial number of the PKCS#11 token.
+    #[prost(string, tag = "4")]
+    pub token_serial: String,
+    /// Absolute path of the directory of the audit log.
+    #[prost(string, tag = "5")]
+    pub audit_directory: String,
 }
 
 /// Address and key of a member.
@@ -85,6 +107,8 @@ struct Record {
     diverged: bool,
     #[prost(bool, tag = "11")]
     has_safe_defaults: bool,
+    #[prost(message, optional, tag = "12")]
+    locations: Option<Locations>,
 }
 
 /// The record cannot be read or written.
@@ -147,6 +171,7 @@ impl IdentityRecord {
             behind: r.behind,
             diverged: r.diverged,
             has_safe_defaults: r.has_safe_defaults,
+            locations: r.locations,
         })
     }
 
@@ -164,6 +189,7 @@ impl IdentityRecord {
             behind: self.behind,
             diverged: self.diverged,
             has_safe_defaults: self.has_safe_defaults,
+            locations: self.locations.clone(),
         }
         .encode_to_vec();
         seal(MAGIC, &body)
@@ -261,6 +287,10 @@ mod tests {
             behind: true,
             diverged: true,
             has_safe_defaults: false,
+            locations: Some(Locations {
+                key_backend: "disk".into(),
+                ..Locations::default()
+            }),
         }
     }
 

@@ -141,6 +141,7 @@ fn identity() -> Sample {
         behind: false,
         diverged: false,
         has_safe_defaults: false,
+        locations: None,
     };
     let dir = tempfile::tempdir().unwrap();
     record().save(dir.path()).unwrap();

@@ -13,8 +13,8 @@ use chancery_server_config::{Config, Finding, Prevents, Problem};
 
 use super::data_dir::store_path;
 use super::node::{check_high_water, load_record};
-use super::ports;
 use super::settings::disk_config;
+use super::{locations, ports};
 
 /// What keeps the server from starting now, and what it starts without.
 ///
@@ -43,18 +43,22 @@ pub(crate) fn check_start(config: &Config) -> Result<Vec<Problem>, Vec<Problem>>
 }
 
 /// Everything that [`check_start`] finds, and what a start finds after it: addresses that cannot be
-/// used, a data directory that does not fit the configuration, and a wrong passphrase. A server may
-/// be running.
+/// used, a data directory that does not fit the configuration, and a wrong passphrase. Also data and
+/// keys that a start would leave behind. `file` is the configuration's. A server may be running.
 ///
 /// # Errors
 /// All problems.
-pub(crate) fn check_all(config: &Config) -> Result<(), Vec<Problem>> {
+pub(crate) fn check_all(config: &Config, file: &Path) -> Result<(), Vec<Problem>> {
     let findings = config.check_environment().into_iter();
     let mut problems: Vec<_> = findings.map(|finding| finding.problem).collect();
     problems.extend(ports::check(config));
     if is_member(config) || config.cluster.join_token_file.is_none() {
         problems.extend(config.missing_choices());
     }
+    if !is_member(config) && !has_unfinished_restore(&config.data_dir) {
+        problems.extend(locations::check_new_data_dir(config, file));
+    }
+    problems.extend(locations::check(config));
     let mut report = |key: &str, outcome: anyhow::Result<()>| {
         // One problem of a key is enough, because others may follow from it.
         if let Err(error) = outcome
@@ -64,11 +68,12 @@ pub(crate) fn check_all(config: &Config) -> Result<(), Vec<Problem>> {
         }
     };
     report("data_dir", check_record(config));
-    report("cluster.join_token_file", check_join_token(config));
-    if let Some(disk) = config.keys.files() {
-        let opened = check_passphrase(&disk_config(disk));
-        report("keys.disk.passphrase_file", opened.map_err(Into::into));
+    if !has_unfinished_restore(&config.data_dir) {
+        let (dir, store) = (&config.data_dir, store_path(&config.data_dir));
+        report("data_dir", crate::backup::check_older_state(dir, &store));
     }
+    report("cluster.join_token_file", check_join_token(config));
+    report("keys.disk.passphrase_file", open_keys(config));
     if problems.is_empty() {
         Ok(())
     } else {
@@ -76,23 +81,50 @@ pub(crate) fn check_all(config: &Config) -> Result<(), Vec<Problem>> {
     }
 }
 
-/// What the next start of a running member finds after [`check_start`]: addresses that cannot be used, and a data
-/// directory that does not fit.
-pub(super) fn check_restart(config: &Config) -> Vec<Problem> {
+/// What keeps a member that runs with `running` from coming back as it is with `config`, which has passed [`check_start`].
+pub(super) fn check_restart(config: &Config, running: &Config) -> Vec<Problem> {
     let mut problems = ports::check(config);
     let error = check_record(config).err();
     problems.extend(error.map(|error| Problem::new("data_dir", chain(&*error))));
-    if !is_member(config) {
+    if !has_data_of(config, running) {
         let folder = config.data_dir.display();
         let text = format!("{folder} does not have the data of this server");
         problems.push(Problem::new("data_dir", text));
     }
+    problems.extend(locations::check(config));
+    // Only after a change, because it takes 64 MiB.
+    if config.keys.files() != running.keys.files()
+        && let Err(error) = open_keys(config)
+    {
+        problems.push(Problem::new("keys.disk.passphrase_file", chain(&*error)));
+    }
+    if config != running {
+        // A start only warns of some problems, such as a missing PKCS#11 module.
+        let known = running.check_environment();
+        let found = config.check_environment().into_iter().map(|f| f.problem);
+        problems.extend(found.filter(|new| !known.iter().any(|old| old.problem.path == new.path)));
+    }
     problems
 }
 
+/// False for the data of another server, and for a copy from before the last start.
+fn has_data_of(config: &Config, running: &Config) -> bool {
+    let start = |config: &Config| {
+        let record = IdentityRecord::load(&config.data_dir).ok()??;
+        Some((record.cluster_id, record.node_id, record.boot))
+    };
+    is_member(config) && start(running).is_none_or(|own| start(config) == Some(own))
+}
+
+fn open_keys(config: &Config) -> anyhow::Result<()> {
+    match config.keys.files() {
+        Some(disk) => Ok(check_passphrase(&disk_config(disk))?),
+        None => Ok(()),
+    }
+}
+
 fn is_member(config: &Config) -> bool {
-    let record = IdentityRecord::load(&config.data_dir);
-    record.is_ok_and(|record| record.is_some_and(|record| record.node_id != 0))
+    locations::has_member(&config.data_dir)
 }
 
 /// Whether this start creates a cluster of one node.

@@ -1,4 +1,4 @@
-//! Reports a configuration file with which this server could not start again.
+//! Reports a configuration file with which this server could not start again, or not with its data and keys.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -44,20 +44,21 @@ pub(super) async fn watch(file: PathBuf, settings: Arc<OwnSettings>, node_id: u6
 }
 
 async fn check(file: &Path, settings: &Arc<OwnSettings>, node_id: u64) -> Option<Finding> {
-    let (problem, remedy) = match settings.check_file(check_restart).await {
-        Some(problems) => (format!(": {}", problems.first()?), "Correct that key"),
+    let file = file.display();
+    let (cause, remedy) = match settings.check_file(check_restart).await {
+        Some(problems) => (
+            format!("as it is now with {file}: {}", problems.first()?),
+            "Correct that key",
+        ),
         // These problems may quote values, which not everybody who reads the status may see.
         None => (
-            String::new(),
+            format!("with {file}"),
             "Run `chancery config reload -dryRun`, and correct what it reports",
         ),
     };
     Some(Finding {
         subject: format!("node {node_id}"),
-        cause: format!(
-            "node {node_id} could not start again with {}{problem}",
-            file.display()
-        ),
+        cause: format!("node {node_id} could not start again {cause}"),
         remedy: format!("{remedy} before you restart node {node_id}."),
     })
 }

@@ -57,6 +57,7 @@ pub(super) fn load_or_create_record(config: &Config) -> anyhow::Result<IdentityR
         behind: false,
         diverged: false,
         has_safe_defaults: false,
+        locations: None,
     };
     record.save(&config.data_dir)?;
     Ok(record)

@@ -52,6 +52,7 @@ impl OpenStorage {
     pub(super) fn open(config: &Config, host: &Host, node: &mut Node) -> anyhow::Result<Self> {
         let data_dir = &config.data_dir;
         node.record.boot += 1;
+        node.record.locations = Some(super::locations::of(config));
         node.record.save(data_dir)?;
         let margin = Margin {
             min_free: config.storage.min_free,

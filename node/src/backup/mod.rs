@@ -55,7 +55,7 @@ pub use self::exchange::complete_exchange;
 use self::exchange::{DataDir, SNAPSHOTS, STORE, StagedState, step};
 pub(crate) use self::from_store::Wanted;
 pub use self::input::{Depth, Input};
-pub(crate) use self::migration::{log_migration, migrate_older_state};
+pub(crate) use self::migration::{check_older_state, log_migration, migrate_older_state};
 pub(crate) use self::next_key::NextKey;
 pub use self::recovery::Recovery;
 pub(crate) use self::repeat::Repeat;
@@ -182,6 +182,7 @@ fn install(
         behind: false,
         diverged: false,
         has_safe_defaults: begun.has_safe_defaults,
+        locations: None,
     };
     let report = checked.replay.report(&begun.withdrawal_results);
     report.save(staged.path())?;

@@ -152,7 +152,7 @@ pub(super) fn validate(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Resul
     }
     let mut config = load(flags, host)?;
     follow_program_name(&mut config, host);
-    app::check_all(&config).map_err(|problems| errors(&file, problems))?;
+    app::check_all(&config, &file).map_err(|problems| errors(&file, problems))?;
     for warning in warnings_of(&config) {
         host.err(&format!("warning: {warning}\n"))?;
     }

@@ -85,6 +85,7 @@ pub(crate) fn identity(node_id: u64) -> IdentityRecord {
         behind: false,
         diverged: false,
         has_safe_defaults: false,
+        locations: None,
     }
 }
 

@@ -35,6 +35,7 @@ fn member(has_safe_defaults: bool) -> IdentityRecord {
         behind: false,
         diverged: false,
         has_safe_defaults,
+        locations: None,
     }
 }
 

@@ -67,12 +67,13 @@ impl OwnSettings {
     }
 
     /// Reads and checks the file as a start does, and applies nothing. Returns `None` if that fails, and otherwise the
-    /// result of `check`, which may block.
+    /// result of `check`, which gets the file and the configuration in force, and may block.
     pub async fn check_file<T: Send + 'static>(
         self: &Arc<Self>,
-        check: impl FnOnce(&Config) -> T + Send + 'static,
+        check: impl FnOnce(&Config, &Config) -> T + Send + 'static,
     ) -> Option<T> {
-        let read = |own: &Self, _: &mut Config| (own.load)().ok().map(|file| check(&file));
+        let read =
+            |own: &Self, running: &mut Config| (own.load)().ok().map(|file| check(&file, running));
         self.blocking(read).await.ok()?
     }
 

@@ -20,6 +20,11 @@ fn validate_wrong_passphrase_fails_and_long_refresh_hint_warns() -> anyhow::Resu
 }
 
 #[test]
+fn validate_path_that_leaves_data_keys_or_audit_log_behind_fails() -> anyhow::Result<()> {
+    run("mistyped_paths")
+}
+
+#[test]
 fn run_removed_server_is_refused_until_it_joins_again() -> anyhow::Result<()> {
     run("removed")
 }

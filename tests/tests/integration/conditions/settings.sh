@@ -68,6 +68,28 @@ validation() {
     sha256sum --check sums
 }
 
+mistyped_paths() {
+    validate() { sed "$1" good >"${2:-1/chancery.toml}" && chancery validate -config "${2:-1/chancery.toml}"; }
+    first
+    cp 1/chancery.toml good
+    mkdir empty
+    refuses 'data_dir: .*/empty does not have the data of the server that runs' validate "/^data_dir/s|=.*|= '$PWD/empty'|" copy.toml
+    refuses 'keys.disk.directory: .*/typo does not have the CA keys' validate 's/chancery.keys"/typo"/'
+    stop 1
+    refuses 'data_dir: .*/typo does not have the data of this server, which is in' validate 's/chancery.data"/typo"/'
+    refuses 'data_dir: .*/typo does not exist, although' validate 's/chancery.data"/typo"/' copy.toml
+    refuses 'keys.disk.directory: .*/empty does not have the CA keys' validate "/^directory/s|=.*|= '$PWD/empty'|"
+    refuses 'keys.disk.directory: is missing' validate 's/"disk"/"memory"/; /^\[keys.disk\]/,/^$/d'
+    refuses 'audit.directory: .*/typo does not have the audit log' validate "1a audit.directory = '$PWD/typo'"
+
+    mv 1/chancery.keys 1/keys
+    mv 1/chancery.data 1/data
+    refuses 'keys.disk.directory: .*/typo does not have the CA keys' validate 's/chancery.data"/data"/; s/chancery.keys"/typo"/'
+    validate 's/chancery.data"/data"/; s/chancery.keys"/keys"/'
+    start 1
+    is_well 1
+}
+
 removed() {
     # The check of the package's unit, with this server's folder.
     unit_starts() { sed -n 's|/var/lib/chancery|2/chancery.data|; s/^ExecCondition=//p' "$(dirname "$0")/../../../../deploy/debian/chancery.service" | sh; }
