@@ -51,9 +51,11 @@ class Checks:
                 world.verify_token(token, keys[host], f"{host} refuses {what}")
 
     def conditions(self):
+        # The agent of a resting host has only been stopped.
+        ignored = IGNORED | ({"hosts_silent"} if self.resting else set())
         found = []
         for cluster in self.world.clusters:
-            found += [f"{cluster}: {c['name']}: {c['cause']}" for c in cluster.any().read("cluster", "status")["conditions"] if c["name"] not in IGNORED]
+            found += [f"{cluster}: {c['name']}: {c['cause']}" for c in cluster.any().read("cluster", "status")["conditions"] if c["name"] not in ignored]
         return found
 
     def check(self):

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use chancery_api::chancery::watch::v1::StopReason;
 use chancery_base::environment::Stopwatch;
 use chancery_base::process::keep_memory_off_disk;
 use chancery_base::service_manager::ServiceManager;
@@ -29,7 +30,7 @@ use crate::telemetry::Endpoints;
 use crate::workload::{
     self, SavedTokens, SocketServer, SocketStore, Visibility, Workloads, broker,
 };
-use crate::{admin, conditions, diagnostics, folders, svid_store};
+use crate::{admin, conditions, diagnostics, folders, stop_notice, svid_store};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
@@ -235,22 +236,23 @@ async fn serve(
             _ = tokio::signal::ctrl_c() => {}
         }
         let admin_server = OptionFuture::from(admin_server.as_ref().map(SocketServer::stop));
-        tokio::join!(server.stop(), admin_server);
+        let (reason, ..) = tokio::join!(stop_notice::find_reason(), server.stop(), admin_server);
+        reason
     };
     let servers = manager.servers();
     let ended = tokio::select! {
         error = manager.run() => Err(error.into()),
-        () = serving => Ok(()),
-        () = stopped => Ok(()),
+        () = serving => Ok(StopReason::AgentOnly),
+        reason = stopped => Ok(reason),
     };
     drop((server, admin_server));
     service.stopping("Stopping");
-    if ended.is_ok() {
+    if let Ok(reason) = &ended {
         saved_tokens.save();
-        crate::stop_notice::send(&servers).await;
+        stop_notice::send(&servers, *reason).await;
     }
     plugins.all.stop().await;
-    ended
+    ended.map(drop)
 }
 
 async fn lock_data_dir(config: &Config) -> anyhow::Result<Lock> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::inspect::v1::{Contact, Host};
 use chancery_api::chancery::rotation::v1::HostBundle;
+use chancery_api::chancery::watch::v1::StopReason;
 use chancery_base::environment::Clock;
 use chancery_base::lock;
 use chancery_conditions::catalogue;
@@ -43,7 +44,8 @@ struct Seen {
     /// Seconds since boot.
     at: u64,
     streams: u32,
-    has_stopped: bool,
+    /// Set if it has reported a shutdown since its last stream began.
+    stop: Option<StopReason>,
     address: Option<IpAddr>,
     /// One bit for each of [`condition_names`].
     conditions: u64,
@@ -79,10 +81,15 @@ impl Contacts {
         }
     }
 
-    /// Notes a call of the agent with this path.
-    pub fn note(&self, path: &str, address: Option<IpAddr>) {
+    /// Notes a call of the agent with this path. Returns whether its address is new to this node.
+    pub fn note(&self, path: &str, address: Option<IpAddr>) -> bool {
         let now = self.now();
-        self.with(path, |seen| (seen.at, seen.address) = (now, address));
+        let mut has_moved = false;
+        self.with(path, |seen| {
+            seen.at = now;
+            has_moved = std::mem::replace(&mut seen.address, address) != address;
+        });
+        has_moved
     }
 
     fn with(&self, path: &str, change: impl FnOnce(&mut Seen)) {
@@ -94,10 +101,10 @@ impl Contacts {
     }
 
     /// Notes that an agent shuts down on request.
-    pub fn note_stop(&self, agent: &Agent) {
+    pub fn note_stop(&self, agent: &Agent, reason: StopReason) {
         let key = self.hasher.hash_one(agent.path.as_str());
         if let Some(seen) = self.agents().get_mut(&key) {
-            seen.has_stopped = true;
+            seen.stop = Some(reason);
         }
         self.unhealthy.forget(agent.sequence);
         lock(&self.changed).entry(agent.sequence).or_default();
@@ -162,7 +169,7 @@ impl Contacts {
         let mut agents = self.agents();
         let seen = agents.entry(key).or_default();
         seen.streams += 1;
-        seen.has_stopped = false;
+        seen.stop = None;
         OpenContact {
             contacts,
             key,
@@ -184,7 +191,8 @@ impl Contacts {
                     self.now().saturating_sub(seen.at)
                 },
                 is_connected,
-                has_stopped: seen.has_stopped,
+                has_stopped: seen.stop.is_some(),
+                stop_reason: seen.stop.unwrap_or_default().into(),
             }),
             address: seen
                 .address
@@ -212,6 +220,18 @@ impl Contacts {
             .retain(|_, seen| seen.streams > 0 || seen.at >= oldest);
     }
 
+    /// Forgets the agents that are not among the `count` agents of the cluster. It reads their paths only if it
+    /// knows more agents than that.
+    pub(crate) fn forget_removed<'a>(&self, count: usize, paths: impl Iterator<Item = &'a str>) {
+        if self.agents().len() <= count {
+            return;
+        }
+        let mut present: Vec<_> = paths.map(|path| self.hasher.hash_one(path)).collect();
+        present.sort_unstable();
+        self.agents()
+            .retain(|key, seen| seen.streams > 0 || present.binary_search(key).is_ok());
+    }
+
     fn now(&self) -> u64 {
         self.clock.boottime().as_secs()
     }
@@ -223,7 +243,7 @@ impl Contacts {
 
 impl OpenContact {
     /// Notes that this is the stream of the host with this sequence. The cluster then expects the host to stay
-    /// connected until it shuts down.
+    /// connected until it is powered off.
     pub fn set_host(&mut self, sequence: u64) {
         self.host = Some(sequence);
         lock(&self.contacts.changed).insert(sequence, true);
@@ -312,6 +332,17 @@ mod tests {
         contacts.note("/a", Some([10, 0, 0, 2].into()));
         stream.report(&[]);
         assert_eq!(contacts.of("/a", 1).unwrap().address, "10.0.0.1");
+    }
+
+    #[test]
+    fn forget_removed_keeps_present_and_connected_agents() {
+        let contacts = Contacts::new(Arc::new(ManualClock::at_unix_ms(0)));
+        contacts.note("/present", None);
+        contacts.note("/removed", None);
+        let _stream = contacts.open("/connected");
+        contacts.forget_removed(1, ["/present"].into_iter());
+        let known = ["/present", "/removed", "/connected"].map(|p| contacts.of(p, 1).is_some());
+        assert_eq!(known, [true, false, true]);
     }
 
     #[test]

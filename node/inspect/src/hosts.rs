@@ -10,6 +10,7 @@ use chancery_raft_store::Directory;
 use chancery_raft_store::model::Agent;
 
 use crate::Reports;
+use crate::host_conditions::silent;
 use crate::host_names::{alias_of, host_name};
 use crate::search::{Query, scan_agents};
 
@@ -50,7 +51,7 @@ impl Hosts<'_> {
     ) -> Found {
         let now = self.state.own_clock();
         let wants_offline = filter.offline || filter.locked_out_within.is_some();
-        // Addresses are not replicated, so they are compared after the members have reported them.
+        // The members may know a newer address than the record, so it is compared after they have reported.
         let address = query.address();
         let is_wanted = |directory: &Directory, agent: &Agent| {
             let is_locked_out_within = |seconds: u32| {
@@ -61,7 +62,7 @@ impl Hosts<'_> {
                 && (filter.department.is_empty()
                     || self.department(directory, agent) == filter.department)
                 && (!filter.banned || agent.is_banned())
-                && (!filter.silent || directory.silent_hosts().contains(&agent.sequence))
+                && (!filter.silent || silent::is_reported(directory, agent))
                 && (!filter.outdated || is_older(&agent.agent_version, env!("CARGO_PKG_VERSION")))
                 && filter.locked_out_within.is_none_or(is_locked_out_within)
         };
@@ -134,6 +135,7 @@ impl Hosts<'_> {
         let status = match is_online(&latest) {
             _ if agent.locked => "locked",
             _ if agent.is_banned() => "banned",
+            _ if agent.is_removed_node() => "removed",
             _ if (1..now).contains(&locked_out_at) => "locked out",
             true => "online",
             false => "offline",
@@ -149,6 +151,10 @@ impl Hosts<'_> {
             version: agent.agent_version.clone(),
             expires_at: expires_at(agent),
             locked_out_at,
+            address: match latest.address.is_empty() {
+                true => agent.address.clone(),
+                false => latest.address,
+            },
             ..latest
         }
     }

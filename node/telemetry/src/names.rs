@@ -38,6 +38,8 @@ pub const OLDEST_WRITE_SECONDS: &str = "chancery_oldest_write_seconds";
 pub const DISK_FREE: &str = "chancery_disk_free_bytes";
 /// Whether free disk space is too low for writes.
 pub const DISK_SHORT: &str = "chancery_disk_short";
+/// Memory of the store's engine.
+pub const STORE_MEMORY: &str = "chancery_store_memory_bytes";
 /// Time of the last backup.
 pub const LAST_BACKUP_SECONDS: &str = "chancery_last_backup_timestamp_seconds";
 /// Log entries that are committed but not applied.
@@ -62,7 +64,7 @@ pub const VOTERS_REACHABLE: &str = "chancery_voters_reachable";
 pub const FAILURE_TOLERANCE: &str = "chancery_failure_tolerance";
 /// Hosts of the cluster.
 pub const HOSTS: &str = "chancery_hosts";
-/// Hosts that have lost contact without shutting down.
+/// Hosts whose agent has stopped or lost contact, without a power-off.
 pub const HOSTS_SILENT: &str = "chancery_hosts_silent";
 /// Hosts at this node that report a critical condition or a wrong clock.
 pub const HOSTS_UNHEALTHY: &str = "chancery_hosts_unhealthy";
@@ -322,6 +324,12 @@ pub const DECLARED: &[Metric] = &[
         "1 while this server refuses writes, because free space is below `storage.min_free_mib` plus a missing reserve file",
     ),
     gauge(
+        STORE_MEMORY,
+        Unit::Bytes,
+        &[],
+        "Memory of RocksDB's write buffers, caches and indexes. It grows with every write until a buffer is full, and then drops",
+    ),
+    gauge(
         LAST_BACKUP_SECONDS,
         Unit::Seconds,
         &[],
@@ -396,7 +404,7 @@ pub const DECLARED: &[Metric] = &[
         HOSTS_SILENT,
         Unit::Count,
         &[],
-        "Hosts of the cluster whose `chancery-agent` has lost contact without shutting down",
+        "Hosts of the cluster whose `chancery-agent` has stopped or lost contact, although they were not powered off",
     ),
     gauge(
         HOSTS_UNHEALTHY,

@@ -5,6 +5,7 @@ mod hosts;
 mod log;
 mod remedies;
 mod settings;
+mod stopped_agents;
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;

@@ -85,7 +85,7 @@ pub(crate) struct List {
     /// Only hosts that have not called a server for a minute
     #[arg(long)]
     offline: bool,
-    /// Only offline hosts whose chancery-agent has not shut down
+    /// Only hosts whose chancery-agent is offline, although they were not powered off
     #[arg(long)]
     silent: bool,
     /// Only hosts whose chancery-agent is older than the server

@@ -42,7 +42,7 @@ kinds! {
         remedy: "Run `chancery cluster retire-child ID` for the wrong one. If a thief may have recovered a copy, also run `chancery lock -server` for the stolen server.",
         runbook: "runbooks/downstream-clusters.md#two-clusters-in-one-department";
     HOSTS_SILENT: "hosts_silent", Warning,
-        meaning: "The `chancery-agent` of some hosts has had no contact for a minute, although it has not shut down. Their workloads get no new SVIDs.",
+        meaning: "The `chancery-agent` of some hosts has stopped or lost contact, although their machines were not powered off. Their workloads get no new SVIDs.",
         remedy: "`chancery host list -silent` lists them. Start their agents. Remove a host that is gone for good with `chancery host remove NAME`.",
         runbook: "guides/monitoring.md#silent-hosts";
     HOSTS_UNHEALTHY: "hosts_unhealthy", Warning,
@@ -50,7 +50,7 @@ kinds! {
         remedy: "Run `chancery-agent healthcheck` as root on one of these hosts, and do what it says.",
         runbook: "guides/monitoring.md#unhealthy-hosts";
     HOSTS_VANISHED: "hosts_vanished", Warning,
-        meaning: "Most hosts that were online have lost contact within two minutes, without shutting down.",
+        meaning: "Most hosts that were online have lost contact within two minutes, and have not reported that they were powered off.",
         remedy: "Check the network to the agent port, and the agent's log on one of the hosts. `chancery host list -offline` lists them.",
         runbook: "guides/hosts.md#vanished-hosts";
 
@@ -142,8 +142,18 @@ kinds! {
         remedy: "Correct the cause. The server retries.",
         runbook: "guides/kubernetes/istio.md";
 
+    ISTIO_LOCKS_NOT_ENFORCED: "istio_locks_not_enforced", Critical,
+        meaning: "An Istio mesh may lack the policy with the locked IDs. Their certificates and open connections then keep working there.",
+        remedy: "Correct the cause; the leader retries. Meanwhile, delete the locked pods.",
+        runbook: "guides/kubernetes/istio.md#locks";
+
+    ISTIO_TURNED_OFF: "istio_turned_off", Warning,
+        meaning: "An Istio mesh was removed from the configuration, and its certificates have not expired yet. Proxies that still use this cluster cannot renew.",
+        remedy: "Put it back into `istio.clusters`. If all proxies have moved to another CA, this ends by itself.",
+        runbook: "guides/kubernetes/istio.md#the-way-back";
+
     ISTIO_NOT_PUBLISHED: "istio_not_published", Warning,
-        meaning: "The leader cannot write the roots to the namespaces of an Istio mesh, or cannot renew the certificate of istiod.",
+        meaning: "The leader cannot write the roots to the namespaces of an Istio mesh, renew the certificate of istiod, or remove the policy of earlier locks.",
         remedy: "Correct the cause before that certificate expires, and before the next root is activated.",
         runbook: "guides/kubernetes/istio.md";
 
@@ -166,8 +176,8 @@ kinds! {
         remedy: "Compare them with `chancery config show -changed`, correct the files, and run `chancery config reload`.",
         runbook: "guides/settings.md";
     CONFIG_INVALID: "config_invalid", Warning,
-        meaning: "A server runs, but it could not start again with its configuration file as it is now.",
-        remedy: "Do not restart the server. Run `chancery config reload -dryRun`, and correct what it reports.",
+        meaning: "A server runs, but with its configuration file as it is now it could not start again, or would start without its data or keys.",
+        remedy: "Do not restart the server. Run `chancery server validate -config FILE` on it, and correct what it reports.",
         runbook: "guides/monitoring.md#the-configuration-file";
     RESTART_NEEDED: "restart_needed", Warning,
         meaning: "The last reload found a changed setting that takes effect only at a restart. The server still uses the old value.",

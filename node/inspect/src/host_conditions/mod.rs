@@ -15,11 +15,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chancery_api::chancery::inspect::v1::{Contact, GetOwnReportRequest};
+use chancery_api::chancery::watch::v1::StopReason;
 use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::server::{HOSTS_REFUSED, HOSTS_SHARE_NAME, HOSTS_VANISHED};
 use chancery_department::sight::Sight;
 use chancery_raft_store::Directory;
+use chancery_raft_store::model::Agent;
 
 pub use self::refused::RefusedHosts;
 pub(crate) use self::unhealthy::UnhealthyHosts;
@@ -35,6 +37,9 @@ const PRESENT_WITHIN: u64 = 10;
 const STOP_TAKES: u64 = 2;
 /// Most names in a cause.
 const NAMED_MAX: usize = 5;
+
+/// The node attestors of cloud instances.
+const CLOUDS: [&str; 4] = ["aws_iid", "azure_imds", "azure_msi", "gcp_iit"];
 
 /// The latest contact with any member, by the sequence of the agent.
 type Latest = BTreeMap<u64, Contact>;
@@ -106,6 +111,14 @@ async fn latest_contacts(
     Some(latest)
 }
 
+/// Whether the agent of a cloud instance has stopped without knowing why. Autoscalers end such instances all day, so
+/// `hosts_silent` leaves them out, and `hosts_vanished` reports if most of them stop together.
+fn may_be_scaled_in(agent: &Agent, contact: &Contact) -> bool {
+    contact.has_stopped
+        && contact.stop_reason() == StopReason::Unspecified
+        && CLOUDS.contains(&agent.attestation_type.as_str())
+}
+
 /// The names of the first agents, and the number of the others.
 fn names(directory: &Directory, sequences: &[u64]) -> String {
     let holders = HolderNames::new(directory);
@@ -147,5 +160,31 @@ impl Named {
                 more => format!("{} and {more} more", names.join(", ")),
             },
         })
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod testing {
+    use chancery_raft_store::view::Table;
+    use prost::Message as _;
+
+    use super::*;
+
+    /// A state with these agents. Each gets a serial number, and a path that ends with its sequence.
+    pub(super) fn directory_of(agents: impl IntoIterator<Item = Agent>) -> Directory {
+        let mut directory = Directory::default();
+        for agent in agents {
+            let agent = Agent {
+                path: format!("/spire/agent/{}", agent.sequence),
+                serial: "1".into(),
+                ..agent
+            };
+            let key = Table::Agents.key(agent.path.as_bytes());
+            directory
+                .absorb_row(&key, Some(&agent.encode_to_vec()))
+                .unwrap();
+        }
+        directory
     }
 }

@@ -1,25 +1,24 @@
-//! Records which hosts run, and reports those that have lost contact without shutting down.
+//! Records which hosts run, and reports those whose agent is gone although their machine was not powered off.
 //!
 //! The record is replicated, so it outlasts a restart of all servers, and every node reports the same hosts. A node
 //! looks at a host only after that has connected to it, disconnected or shut down. Those events are lost with their
 //! node, so the leader looks at all running hosts once after a member has stopped or started. While nothing happens,
-//! no record is read.
+//! only the records of silent hosts are read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chancery_api::chancery::inspect::v1::Contact;
+use chancery_api::chancery::watch::v1::StopReason;
 use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::Finding;
 use chancery_conditions::catalogue::server::HOSTS_SILENT;
 use chancery_raft_store::command::SetPresence;
-use chancery_raft_store::directory::Revision;
 use chancery_raft_store::model::{Agent, Presence};
-use chancery_raft_store::view::Table;
 use chancery_raft_store::{Command, Directory};
 
-use super::{Latest, Named, latest_contacts};
+use super::{Latest, Named, latest_contacts, may_be_scaled_in};
 use crate::Reports;
 use crate::hosts::SILENT_AFTER;
 
@@ -28,6 +27,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const HOSTS_MAX: usize = 1_000;
 /// Seconds of silence for a Kubernetes node. The pods of a deleted node outlast it.
 const NODE_SILENT_AFTER: u64 = 300;
+/// Seconds of silence after a stop that is or may be a reboot.
+const REBOOT_TAKES: u64 = 300;
 /// Seconds between two looks at a host that is absent, and after a failure.
 const LOOK_AGAIN: u64 = 5;
 /// Seconds without a leader that are more than an election.
@@ -39,10 +40,19 @@ pub(crate) async fn watch(state: &StateHandle, reports: &Reports) {
     let mut ticks = environment::ticks(&**clock, INTERVAL);
     let mut queue = Queue::new(clock.boottime().as_secs());
     let mut sweep = Sweep::default();
+    let mut reported: Option<((usize, usize), u64)> = None;
     loop {
         ticks.tick().await;
         let now = clock.boottime().as_secs();
-        report(&state.local());
+        {
+            let directory = state.local();
+            let counts = (directory.host_count(), directory.silent_hosts().len());
+            // Entries decide too, but they may change all the time.
+            if reported.is_none_or(|(before, at)| before != counts || at + LOOK_AGAIN <= now) {
+                report(&directory);
+                reported = Some((counts, now));
+            }
+        }
         let is_upgraded = state.local().cluster().is_upgraded();
         for (sequence, has_connected) in reports.contacts().take_changed() {
             // During an upgrade, the member that received the notice of a shutdown restarts and forgets it.
@@ -51,7 +61,7 @@ pub(crate) async fn watch(state: &StateHandle, reports: &Reports) {
         if !queue.note_leader(state.consensus().confirmed_leader().is_some(), now) || !is_upgraded {
             continue;
         }
-        for sequence in sweep.next(state, now) {
+        for sequence in sweep.next(state) {
             queue.add(sequence, Look::default(), now);
         }
         let due = queue.take_due(now);
@@ -76,22 +86,38 @@ pub(crate) async fn watch(state: &StateHandle, reports: &Reports) {
     }
 }
 
+/// Whether `hosts_silent` names the host.
+///
+/// An autoscaler switches a drained Kubernetes node off, and its agent cannot tell that from an upgrade. So such a node
+/// counts only while it has the entries of pods.
+pub(crate) fn is_reported(directory: &Directory, agent: &Agent) -> bool {
+    let has_entries = || {
+        let mut entries = directory.entries_of_parent_after(&agent.path, 0);
+        entries.next().is_some()
+    };
+    directory.silent_hosts().contains(&agent.sequence)
+        && (!is_kubernetes_node(agent) || has_entries())
+}
+
 fn report(directory: &Directory) {
-    let silent = directory.silent_hosts();
+    let silent = Vec::from_iter(directory.silent_hosts().iter().copied().filter(|sequence| {
+        let agent = directory.agent_by_sequence(*sequence);
+        agent.is_some_and(|agent| is_reported(directory, agent))
+    }));
     chancery_telemetry::hosts(directory.host_count(), silent.len());
     let named = Named::of(directory, silent.iter().copied(), silent.len());
     HOSTS_SILENT.replace_findings(named.map(|Named { first, all }| match silent.len() {
         1 => Finding {
             subject: String::new(),
-            cause: format!("host {first} is offline, although its agent has not shut down"),
+            cause: format!("host {first} is offline, although it was not powered off"),
             remedy: format!(
-                "Start chancery-agent on {first}, or read in its log why it reaches no server. If the host is gone for \
-                 good, run `chancery host remove {first}`."
+                "Start chancery-agent on {first}, or read in its log why it does not start or reaches no server. If the \
+                 host is gone for good, run `chancery host remove {first}`."
             ),
         },
         count => Finding {
             subject: String::new(),
-            cause: format!("{count} hosts are offline, although their agents have not shut down: {all}"),
+            cause: format!("{count} hosts are offline, although they were not powered off: {all}"),
             remedy: HOSTS_SILENT.remedy.to_owned(),
         },
     }));
@@ -183,21 +209,16 @@ impl Queue {
             };
             let absent_since = look.absent_since.unwrap_or(now).max(self.serves_since);
             let host = Host {
-                recorded: agent.presence(),
+                agent,
                 contact: latest.get(&sequence).copied(),
                 absent_for: now.saturating_sub(absent_since),
-                silent_after: match is_kubernetes_node(agent) {
-                    true => NODE_SILENT_AFTER,
-                    false => SILENT_AFTER,
-                },
-                is_needed: is_needed(directory, agent),
             };
             match host.presence(look) {
-                Some(presence) if presence == host.recorded => continue,
+                Some(presence) if presence == agent.presence() => continue,
                 Some(presence) => changes.entry(presence).or_default().push(sequence),
                 None => look.absent_since = Some(absent_since),
             }
-            look.has_connected &= host.recorded != Presence::Running;
+            look.has_connected &= agent.presence() != Presence::Running;
             self.add(sequence, look, now + LOOK_AGAIN);
         }
         changes
@@ -205,43 +226,47 @@ impl Queue {
 }
 
 /// What decides the presence of a host.
-struct Host {
-    recorded: Presence,
+struct Host<'a> {
+    agent: &'a Agent,
     /// The latest one with any member.
     contact: Option<Contact>,
     /// Seconds for which the cluster has served, and this node has missed the host.
     absent_for: u64,
-    silent_after: u64,
-    is_needed: bool,
 }
 
-impl Host {
+impl Host<'_> {
     /// `None` while it is too early to say.
     fn presence(&self, look: Look) -> Option<Presence> {
+        let recorded = self.agent.presence();
         let age = self.contact.map_or(u64::MAX, |contact| contact.age_seconds);
         match self.contact {
             Some(contact) if contact.is_connected => Some(Presence::Running),
-            Some(contact) if contact.has_stopped && look.is_own => Some(Presence::NotExpected),
-            _ if !self.is_needed => Some(Presence::NotExpected),
+            Some(contact) if look.is_own && self.has_left(&contact) => Some(Presence::NotExpected),
+            _ if self.agent.is_banned() => Some(Presence::NotExpected),
             // It has ended before the first look.
-            _ if look.has_connected && self.recorded != Presence::Running => {
-                Some(Presence::Running)
-            }
-            _ if self.recorded != Presence::Running => Some(self.recorded),
-            _ => (age.min(self.absent_for) >= self.silent_after).then_some(Presence::Silent),
+            _ if look.has_connected && recorded != Presence::Running => Some(Presence::Running),
+            _ if recorded != Presence::Running => Some(recorded),
+            _ => (age.min(self.absent_for) >= self.silent_after()).then_some(Presence::Silent),
+        }
+    }
+
+    /// Whether its machine has gone away on purpose.
+    fn has_left(&self, contact: &Contact) -> bool {
+        contact.stop_reason() == StopReason::PowerOff || may_be_scaled_in(self.agent, contact)
+    }
+
+    fn silent_after(&self) -> u64 {
+        let stop = self.contact.filter(|contact| contact.has_stopped);
+        match stop.map(|contact| contact.stop_reason()) {
+            _ if is_kubernetes_node(self.agent) => NODE_SILENT_AFTER,
+            Some(StopReason::Reboot | StopReason::Unspecified) => REBOOT_TAKES,
+            Some(StopReason::AgentOnly | StopReason::PowerOff) | None => SILENT_AFTER,
         }
     }
 }
 
 fn is_kubernetes_node(agent: &Agent) -> bool {
     agent.attestation_type == "k8s_psat"
-}
-
-/// Whether workloads miss the agent. An autoscaler switches a drained node off without stopping its agent, so a
-/// Kubernetes node counts only while it has the entries of pods.
-fn is_needed(directory: &Directory, agent: &Agent) -> bool {
-    let mut entries = directory.entries_of_parent_after(&agent.path, 0);
-    !agent.is_banned() && (!is_kubernetes_node(agent) || entries.next().is_some())
 }
 
 /// The leader's search for hosts whose events no node has.
@@ -252,13 +277,11 @@ struct Sweep {
     is_wanted: bool,
     /// The sequence after which the present search continues.
     after: Option<u64>,
-    /// The entries at the last look at silent Kubernetes nodes.
-    entries: Option<Revision>,
 }
 
 impl Sweep {
     /// The next hosts to look at.
-    fn next(&mut self, state: &StateHandle, now: u64) -> Vec<u64> {
+    fn next(&mut self, state: &StateHandle) -> Vec<u64> {
         if !state.consensus().is_leader() {
             *self = Self::default();
             return Vec::new();
@@ -281,13 +304,6 @@ impl Sweep {
                 hosts.extend((agent.presence() == Presence::Running).then_some(agent.sequence));
             }
         }
-        let entries = directory.revision(&[Table::Entries, Table::Agents]);
-        if now.is_multiple_of(LOOK_AGAIN) && self.entries.replace(entries) != Some(entries) {
-            hosts.extend(directory.silent_hosts().iter().filter(|sequence| {
-                let agent = directory.agent_by_sequence(**sequence);
-                agent.is_some_and(|agent| !is_needed(&directory, agent))
-            }));
-        }
         hosts
     }
 }
@@ -295,7 +311,12 @@ impl Sweep {
 #[cfg(test)]
 mod tests {
     use Presence::{NotExpected, Running, Silent};
+    use StopReason::{AgentOnly, PowerOff, Reboot, Unspecified};
+    use chancery_raft_store::model::Entry;
+    use chancery_raft_store::view::Table;
+    use prost::Message as _;
 
+    use super::super::testing::directory_of;
     use super::*;
 
     const OWN: Look = Look {
@@ -304,48 +325,85 @@ mod tests {
         absent_since: None,
     };
 
-    /// A running host whose last contact and absence are this many seconds old.
-    fn host(age_seconds: u64, absent_for: u64) -> Host {
+    fn agent(attestation_type: &str, presence: Presence) -> Agent {
+        Agent {
+            attestation_type: attestation_type.into(),
+            serial: "1".into(),
+            presence: presence.into(),
+            ..Agent::default()
+        }
+    }
+
+    /// A host whose last contact and absence are this many seconds old.
+    fn host(agent: &Agent, age_seconds: u64, absent_for: u64) -> Host<'_> {
         Host {
-            recorded: Running,
+            agent,
             contact: Some(Contact {
                 age_seconds,
                 ..Contact::default()
             }),
             absent_for,
-            silent_after: SILENT_AFTER,
-            is_needed: true,
+        }
+    }
+
+    fn stopped(agent: &Agent, reason: StopReason, seconds: u64) -> Host<'_> {
+        Host {
+            contact: Some(Contact {
+                age_seconds: seconds,
+                has_stopped: true,
+                stop_reason: reason.into(),
+                ..Contact::default()
+            }),
+            ..host(agent, seconds, seconds)
         }
     }
 
     #[test]
     fn presence_is_silent_only_after_a_minute_without_contact_while_the_cluster_serves() {
-        assert_eq!(host(60, 60).presence(OWN), Some(Silent));
-        assert_eq!(host(59, 999).presence(OWN), None);
-        assert_eq!(host(999, 59).presence(OWN), None);
+        let agent = agent("join_token", Running);
+        assert_eq!(host(&agent, 60, 60).presence(OWN), Some(Silent));
+        assert_eq!(host(&agent, 59, 999).presence(OWN), None);
+        assert_eq!(host(&agent, 999, 59).presence(OWN), None);
         let unknown = Host {
             contact: None,
-            ..host(0, 60)
+            ..host(&agent, 0, 60)
         };
         assert_eq!(unknown.presence(Look::default()), Some(Silent));
     }
 
     #[test]
-    fn presence_after_a_shutdown_is_not_expected_unless_the_notice_may_be_outdated() {
-        let mut stopped = host(999, 999);
-        stopped.contact.as_mut().unwrap().has_stopped = true;
-        assert_eq!(stopped.presence(OWN), Some(NotExpected));
-        assert_eq!(stopped.presence(Look::default()), Some(Silent));
-        stopped.contact.as_mut().unwrap().is_connected = true;
-        assert_eq!(stopped.presence(OWN), Some(Running));
+    fn presence_after_a_stop_from_which_the_agent_does_not_return_is_silent() {
+        for (attestor, reason, seconds) in [
+            ("join_token", AgentOnly, 60),
+            ("join_token", Reboot, 300),
+            ("join_token", Unspecified, 300),
+            ("x509pop", Unspecified, 300),
+            ("aws_iid", AgentOnly, 60),
+            ("aws_iid", Reboot, 300),
+            ("k8s_psat", Unspecified, 300),
+        ] {
+            let agent = agent(attestor, Running);
+            let found = [seconds - 1, seconds].map(|at| stopped(&agent, reason, at).presence(OWN));
+            assert_eq!(found, [None, Some(Silent)], "{attestor} {reason:?}");
+        }
+    }
+
+    #[test]
+    fn presence_after_a_power_off_is_not_expected_unless_the_notice_may_be_outdated() {
+        for (attestor, reason) in [("join_token", PowerOff), ("aws_iid", Unspecified)] {
+            let agent = agent(attestor, Running);
+            let mut gone = stopped(&agent, reason, 999);
+            assert_eq!(gone.presence(OWN), Some(NotExpected));
+            assert_eq!(gone.presence(Look::default()), Some(Silent));
+            gone.contact.as_mut().unwrap().is_connected = true;
+            assert_eq!(gone.presence(OWN), Some(Running));
+        }
     }
 
     #[test]
     fn presence_of_a_host_that_nobody_expects_changes_only_by_a_connection() {
-        let idle = Host {
-            recorded: NotExpected,
-            ..host(999, 999)
-        };
+        let agent = agent("join_token", NotExpected);
+        let idle = host(&agent, 999, 999);
         assert_eq!(idle.presence(OWN), Some(NotExpected));
         let connected = Look {
             has_connected: true,
@@ -355,27 +413,28 @@ mod tests {
     }
 
     #[test]
-    fn presence_of_a_drained_node_is_not_expected() {
-        for recorded in [Running, Silent] {
-            let drained = Host {
-                recorded,
-                is_needed: false,
-                ..host(999, 999)
-            };
-            assert_eq!(drained.presence(Look::default()), Some(NotExpected));
-        }
-    }
-
-    #[test]
-    fn is_needed_without_entries_is_false_only_for_a_kubernetes_node() {
-        for (attestation_type, expected) in [("k8s_psat", false), ("join_token", true)] {
-            let agent = Agent {
-                attestation_type: attestation_type.into(),
-                serial: "1".into(),
-                ..Agent::default()
-            };
-            assert_eq!(is_needed(&Directory::default(), &agent), expected);
-        }
+    fn is_reported_kubernetes_node_only_while_it_has_entries() {
+        let agents = (1..).zip(["k8s_psat", "join_token"]);
+        let mut directory = directory_of(agents.map(|(sequence, attestor)| Agent {
+            sequence,
+            ..agent(attestor, Silent)
+        }));
+        let reported = |directory: &Directory| {
+            [1, 2].map(|at| is_reported(directory, directory.agent_by_sequence(at).unwrap()))
+        };
+        assert_eq!(reported(&directory), [false, true]);
+        let entry = Entry {
+            id: "pod".into(),
+            sequence: 3,
+            parent_path: "/spire/agent/1".into(),
+            spiffe_path: "/pod".into(),
+            ..Entry::default()
+        };
+        let key = Table::Entries.key(b"pod");
+        directory
+            .absorb_row(&key, Some(&entry.encode_to_vec()))
+            .unwrap();
+        assert_eq!(reported(&directory), [true, true]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hasher as _};
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::Agent;
 
-use super::{Latest, PRESENT_WITHIN, ROUND, names};
+use super::{Latest, PRESENT_WITHIN, ROUND, may_be_scaled_in, names};
 use crate::hosts::SILENT_AFTER;
 
 /// Most hosts that are watched, and most that are added in one round.
@@ -38,7 +38,7 @@ struct Watched {
     sequence: u64,
     /// Rounds since it was present.
     missed: u64,
-    /// It has shut down, or was evicted, banned or locked.
+    /// It was evicted, banned or locked, or has shut down in a way that `hosts_silent` judges.
     has_left: bool,
 }
 
@@ -68,7 +68,7 @@ impl Fleet {
 
     /// Counts a round. Returns the cause of the condition, if there is one.
     pub(super) fn update(&mut self, directory: &Directory, latest: &Latest) -> Option<String> {
-        let vanished = self.count(latest, |sequence| {
+        let vanished = self.count(&without_unexplained_stops(directory, latest), |sequence| {
             directory
                 .agent_by_sequence(sequence)
                 .is_some_and(|agent| is_expected(agent))
@@ -127,6 +127,18 @@ impl Fleet {
     }
 }
 
+/// Treats the stops that `hosts_silent` cannot judge as a loss of contact.
+fn without_unexplained_stops(directory: &Directory, latest: &Latest) -> Latest {
+    let mut latest = latest.clone();
+    for (sequence, contact) in &mut latest {
+        let agent = directory.agent_by_sequence(*sequence);
+        if agent.is_some_and(|agent| may_be_scaled_in(agent, contact)) {
+            contact.has_stopped = false;
+        }
+    }
+    latest
+}
+
 /// Whether the agent should stay in contact. Downstream clusters have conditions of their own.
 fn is_expected(agent: &Agent) -> bool {
     !agent.is_banned() && agent.member.is_none()
@@ -144,7 +156,9 @@ mod tests {
     use std::ops::Range;
 
     use chancery_api::chancery::inspect::v1::Contact;
+    use chancery_api::chancery::watch::v1::StopReason;
 
+    use super::super::testing::directory_of;
     use super::*;
 
     fn contacts(hosts: Range<u64>, has_stopped: bool) -> Latest {
@@ -204,6 +218,29 @@ mod tests {
         let mut fleet = Fleet::of(10);
         assert_eq!(fleet.alarms(VANISHED_AFTER, 0), 1);
         assert_eq!(fleet.count(&Latest::new(), |_| false), None);
+    }
+
+    #[test]
+    fn update_most_cloud_instances_stop_reports_only_without_a_reason() {
+        let directory = directory_of((1..=4).map(|sequence| Agent {
+            sequence,
+            attestation_type: "aws_iid".into(),
+            ..Agent::default()
+        }));
+        for (reason, is_reported) in [
+            (StopReason::Unspecified, true),
+            (StopReason::PowerOff, false),
+        ] {
+            let mut fleet = Fleet::default();
+            assert_eq!(fleet.update(&directory, &contacts(1..5, false)), None);
+            let mut stopped = contacts(1..5, true);
+            for contact in stopped.values_mut() {
+                contact.age_seconds = PRESENT_WITHIN + 1;
+                contact.set_stop_reason(reason);
+            }
+            let causes = (0..VANISHED_AFTER).filter_map(|_| fleet.update(&directory, &stopped));
+            assert_eq!(causes.count(), usize::from(is_reported), "{reason:?}");
+        }
     }
 
     #[test]

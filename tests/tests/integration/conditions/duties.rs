@@ -5,7 +5,7 @@ fn run(scenario: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn status_names_dead_and_unhealthy_hosts_but_none_that_has_shut_down() -> anyhow::Result<()> {
+fn status_names_dead_and_unhealthy_hosts() -> anyhow::Result<()> {
     run("hosts")
 }
 

@@ -22,10 +22,8 @@ has_recorded() {
 
 hosts() {
     first; two_more
-    host 1 resting ''; eventually has_recorded 1
-    stop resting; eventually has_recorded 2
-    host 1 early ''; eventually has_recorded 3
-    # No server remembers these two hosts.
+    host 1 early ''; eventually has_recorded 1
+    # No server remembers this host.
     for name in 1 2 3 early; do crash "$name"; done
     for n in 1 2 3; do launch "$n"; done
     for n in 1 2 3; do eventually at "$n" healthcheck; done
@@ -37,7 +35,7 @@ hosts() {
     eventually refuses 'these hosts report socket_lost: sick$' at 1 status -check
     eventually refuses '2 hosts are offline, .*: early, late$' at 1 status -check
     eventually prints 'chancery_hosts_silent 2' scrape 3
-    grep -x 'chancery_hosts 4' out
+    grep -x 'chancery_hosts 3' out
     eventually prints 'chancery_condition\{name="hosts_silent",severity="warning"\} 1' scrape 2
     [ "$(at 1 host list -silent | awk 'NR > 1 { print $1 }' | xargs)" = 'early late' ]
 
@@ -85,6 +83,11 @@ leftovers() {
     eventually prints 'could not start again .*metrics.address: .*address of this machine' at 1 status
     sed '/^data_dir/s/"$/-typo"/' good >1/chancery.toml
     eventually prints 'could not start again .*data_dir: .*-typo does not have the data of this server' at 1 status
+    sed 's/chancery.keys"/typo"/' good >1/chancery.toml
+    eventually prints 'could not start again .*keys.disk.directory: .*typo does not have the CA keys' at 1 status
+    echo 'not the passphrase of these keys' >1/other
+    sed 's/chancery.keys-passphrase"/other"/' good >1/chancery.toml
+    eventually prints 'could not start again .*keys.disk.passphrase_file: ' at 1 status
     cp good 1/chancery.toml
     is_well 1
 
@@ -99,7 +102,7 @@ leftovers() {
     mkdir backups
     eventually chancery backup full -config 1/chancery.toml -directory backups
     stop 1
-    set_up 2 init -restore backups/*.age -recoveryKeyFile 1.recovery-key
+    set_up 2 init -restore backups/*.age -recoveryKeyFile 1.recovery-key -acceptIncompleteLog
     start 2
     eventually refuses 'node [0-9]+ still has /.*/1.recovery-key' at 2 status -check
     rm 1.recovery-key

@@ -136,7 +136,9 @@ impl Watch for WatchService {
         let host = host.filter(|agent| !agent.is_server());
         if first.is_stopping {
             if let Some(agent) = &host {
-                self.watches.contacts().note_stop(agent);
+                self.watches
+                    .contacts()
+                    .note_stop(agent, first.stop_reason());
             }
             return Ok(Response::new(Box::pin(futures::stream::empty())));
         }
