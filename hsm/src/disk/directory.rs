@@ -14,6 +14,7 @@ use chancery_base::NewFile;
 use chancery_base::own_files::{self, Closed, is_volume};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use rustix::process::geteuid;
 use zeroize::Zeroizing;
 
 use super::format::FILE_BYTES_MAX;
@@ -27,9 +28,20 @@ const KEY_SUFFIX: &str = ".key";
 /// Suffix of a file until it is complete.
 const PART_SUFFIX: &str = ".part";
 
+/// Who opens the directory.
+#[derive(Clone, Copy)]
+pub(super) enum Opener {
+    /// The directory must be its own.
+    Server,
+    /// The same, but root acts for whoever owns the directory.
+    Administrator,
+}
+
 /// A locked directory of key files.
 pub(super) struct Directory {
     path: PathBuf,
+    /// The user that runs the server.
+    user: u32,
     handle: File,
     _lock: File,
 }
@@ -109,7 +121,7 @@ pub fn close_to_others(path: &Path) -> io::Result<Closed> {
 
 impl Directory {
     /// Creates the directory if it alone is missing, checks its owner and mode, and locks it.
-    pub(super) fn open(path: &Path) -> Result<Self, SignerError> {
+    pub(super) fn open(path: &Path, opener: Opener) -> Result<Self, SignerError> {
         let failed = |what| directory_failed(path, what);
         match fs::DirBuilder::new().mode(0o700).create(path) {
             Ok(()) => {
@@ -129,7 +141,11 @@ impl Directory {
             .map_err(failed("opened"))?;
         // Check the opened directory, not its path: it cannot be exchanged in between.
         let metadata = handle.metadata().map_err(failed("opened"))?;
-        let (owner, user) = (metadata.uid(), rustix::process::geteuid().as_raw());
+        let owner = metadata.uid();
+        let user = match opener {
+            Opener::Administrator if geteuid().is_root() => owner,
+            Opener::Administrator | Opener::Server => geteuid().as_raw(),
+        };
         let mode = metadata.mode() & 0o7777;
         if !metadata.is_dir() {
             return Err(unusable(path, KeyDirectoryProblem::NotADirectory));
@@ -155,6 +171,7 @@ impl Directory {
         }
         Ok(Self {
             path: path.to_owned(),
+            user,
             handle,
             _lock: lock,
         })
@@ -220,11 +237,11 @@ impl Directory {
             opened => opened.map_err(&failed)?,
         };
         let metadata = file.metadata().map_err(&failed)?;
-        let (owner, user) = (metadata.uid(), rustix::process::geteuid().as_raw());
+        let (owner, user) = (metadata.uid(), self.user);
         let mode = metadata.mode() & 0o7777;
         if !metadata.is_file() {
             return refuse(KeyFileProblem::NotRegular);
-        } else if owner != user {
+        } else if owner != user && owner != geteuid().as_raw() {
             return refuse(KeyFileProblem::Owner { owner, user });
         } else if mode & 0o077 != 0 {
             return refuse(KeyFileProblem::Mode(mode));

@@ -23,8 +23,8 @@ use async_trait::async_trait;
 use zeroize::Zeroizing;
 
 pub use self::check::check_passphrase;
-use self::directory::Directory;
 pub use self::directory::close_to_others;
+use self::directory::{Directory, Opener};
 use self::format::{KeyFile, Private};
 pub use self::problem::{KeyDirectoryProblem, KeyFileProblem};
 use self::seal::{Passphrase, Sealer};
@@ -151,8 +151,21 @@ impl DiskSigner {
     /// [`SignerError::KeyDirectory`], [`SignerError::PassphraseFile`], and [`SignerError::KeyFile`]
     /// with the first file that is refused.
     pub async fn open(config: DiskConfig) -> Result<Self, SignerError> {
+        Self::open_as(config, Opener::Server).await
+    }
+
+    /// Like [`Self::open`], but root may open the directory of the server's user. The caller must give
+    /// new files to that user.
+    ///
+    /// # Errors
+    /// As for [`Self::open`].
+    pub async fn open_as_administrator(config: DiskConfig) -> Result<Self, SignerError> {
+        Self::open_as(config, Opener::Administrator).await
+    }
+
+    async fn open_as(config: DiskConfig, opener: Opener) -> Result<Self, SignerError> {
         // Reading blocks, and deriving a key from the passphrase takes a fraction of a second.
-        let opened = tokio::task::spawn_blocking(move || Store::open(&config));
+        let opened = tokio::task::spawn_blocking(move || Store::open(&config, opener));
         let store = opened.await.map_err(|_| SignerError::Closed)??;
         Ok(Self {
             store: Arc::new(store),
@@ -180,11 +193,11 @@ impl fmt::Debug for DiskSigner {
 }
 
 impl Store {
-    fn open(config: &DiskConfig) -> Result<Self, SignerError> {
+    fn open(config: &DiskConfig, opener: Opener) -> Result<Self, SignerError> {
         let passphrase = config.passphrase_file.as_deref().map(Passphrase::read);
         let mut passphrase = passphrase.transpose()?;
         let mut previous = None;
-        let directory = Directory::open(&config.directory)?;
+        let directory = Directory::open(&config.directory, opener)?;
         let keys = KeyTable::default();
         let mut plain = Vec::new();
         for id in directory.keys()? {

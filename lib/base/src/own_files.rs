@@ -24,6 +24,8 @@ use rustix::process::geteuid;
 
 /// Deepest level of directories that are reset. Saved state has three.
 const DEPTH_MAX: usize = 4;
+/// Deepest level of directories that are handed over. Audit logs have more levels than the state.
+const HAND_OVER_DEPTH_MAX: usize = 16;
 /// All permissions of group and others.
 pub const OTHERS: u32 = 0o077;
 /// Write permissions of group and others.
@@ -227,7 +229,7 @@ pub fn hand_over(folder: &Path, is_ours: impl Fn(&str) -> bool) -> io::Result<()
     Ok(hand_over_entries(
         folder.as_fd(),
         owner,
-        DEPTH_MAX,
+        HAND_OVER_DEPTH_MAX,
         &is_ours,
     )?)
 }

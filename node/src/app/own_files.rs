@@ -58,9 +58,11 @@ pub(super) fn close_to_others(config: &Config) -> anyhow::Result<()> {
 /// Gives files that root created in a data directory to the owner of the directory. A failure is
 /// not reported here: the next start of the service names the file.
 pub(super) fn give_to_owner(data_dir: &Path) {
-    // The audit log has too many files to check them at each start, so only this names it.
+    // Audit logs have too many files to check them at each start, so only this names them.
     let _ = hand_over(data_dir, |name| {
-        is_ours(name) || name.starts_with(chancery_audit::DIRECTORY)
+        is_ours(name)
+            || name.starts_with(chancery_audit::DIRECTORY)
+            || name == chancery_audit::RESTORED_LOGS
     });
 }
 

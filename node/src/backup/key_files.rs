@@ -72,15 +72,17 @@ impl OpenKeys {
             passphrase_file: disk.passphrase_file.clone(),
             previous_passphrase_file: disk.previous_passphrase_file.clone(),
         };
-        super::block_on(async {
-            let signer = DiskSigner::open(config).await?;
+        let imported = super::block_on(async {
+            let signer = DiskSigner::open_as_administrator(config).await?;
             for (file, pkcs8) in self.0.iter().filter(|(file, _)| !signer.has(&file.key)) {
                 signer.import(&file.key, &file.public, pkcs8).await?;
             }
             anyhow::Ok(())
-        })
-        .context("cannot store the backup's CA keys")?;
-        Ok(hand_over(&disk.directory, |_| true)?)
+        });
+        // Also after a failure, because a file of root would keep the server from starting.
+        let handed_over = hand_over(&disk.directory, |_| true);
+        imported.context("cannot store the backup's CA keys")?;
+        Ok(handed_over?)
     }
 }
 

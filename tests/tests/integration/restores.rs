@@ -10,6 +10,11 @@ fn restore_gives_no_withdrawn_access_back() -> anyhow::Result<()> {
 }
 
 #[test]
+fn restore_without_a_log_from_after_the_backup_needs_a_decision() -> anyhow::Result<()> {
+    run("no_later_log")
+}
+
+#[test]
 fn restore_with_a_root_for_each_node_continues_with_the_prepared_one() -> anyhow::Result<()> {
     run("per_node")
 }
@@ -57,4 +62,11 @@ fn rotate_replaces_a_root_whose_key_is_lost() -> anyhow::Result<()> {
 #[test]
 fn server_writes_a_backup_with_its_admin_log_after_a_deletion() -> anyhow::Result<()> {
     run("own_backups")
+}
+
+mod as_root {
+    #[test]
+    fn restore_gives_keys_and_logs_to_the_user_of_the_server() -> anyhow::Result<()> {
+        super::run("server_of_another_user")
+    }
 }

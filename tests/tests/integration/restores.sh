@@ -120,7 +120,7 @@ repeated() {
     grep "chancery set-aside -dir '.*2' -yes" out
     "${aside[@]}"
 
-    prints 'first run .chancery set-aside' restore_on 2
+    prints 'first run .chancery set-aside' restore_on 2 -acceptIncompleteLog
     refuses 'this command is with -drill' restore_on 2 -drill
     refuses 'this command is with -auditArchive' restore_on 2 -auditArchive archive
     "${aside[@]}"
@@ -140,6 +140,28 @@ repeated() {
     lacks doomed at 2 entry show
     eventually at 2 audit archive archive
     prints already restore_on 2 -auditArchive archive
+}
+
+no_later_log() {
+    begin
+    eventually at 1 audit archive stale
+    save backups
+    at 1 backup save -file state.backup
+    at 1 lock -host web -reason stolen
+    stop 1
+    mv 1/chancery.data lost
+    local why='no audit log from after the backup'
+    refuses "$why" restore -file state.backup
+    refuses "$why" restore -file backups/*.age
+    refuses "$why" restore_on 2 -dryRun
+    refuses "$why" restore_on 2 -auditArchive stale
+    test ! -e 2/chancery.toml
+    prints 'locked spiffe' restore_on 2 -auditArchive lost/audit -dryRun
+    restore_on 2 -drill
+
+    prints 'no verified audit log' restore -file backups/*.age -acceptIncompleteLog
+    start 1
+    eventually is_signed_for web
 }
 
 second_restore() {
@@ -229,6 +251,8 @@ set_aside_and_new_key() {
     stop 1
     rm -r 1/chancery.data/*
     section 1 "$cluster" "backup_file = '$PWD/${new[0]}'" "recovery_key_file = '$PWD/current'"
+    refuses 'no audit log from after the backup' run 1
+    echo 'accept_incomplete_log = true' >>1/chancery.toml
     start 1
     at 1 invite server | set_up 2 join
     printf '%s\n' '[backup]' "key_file = '$PWD/replaced.writer'" >>2/chancery.toml
@@ -254,7 +278,7 @@ beside_the_cluster() {
     refuses 'still runs with a quorum' restore_on 4
     local running
     running=$(grep -oP -- '-stolenCluster \K[0-9a-f-]+' out)
-    restore_on 4 -stolenCluster "$running" -dryRun
+    restore_on 4 -stolenCluster "$running" -acceptIncompleteLog -dryRun
 
     restore_on 4 -drill
     start 4
@@ -332,7 +356,7 @@ own_backups() {
     chancery backup verify -file backups/*-extra-*.age -recoveryKeyFile key
     stop 1
     rm -r 1
-    set_up 1 init -restore backups/*-extra-*.age -recoveryKeyFile key
+    set_up 1 init -restore backups/*-extra-*.age -recoveryKeyFile key -acceptIncompleteLog
     grep -rq '"name":"doomed"' 1/chancery.data/restored-audit
     start 1
     lacks doomed at 1 entry show
@@ -342,6 +366,27 @@ own_backups() {
 per_node() {
     echo 'issuance.authority_scope = "per-node"' >>extra
     withdrawals
+}
+
+# As with the package: root types the commands, and another user runs the server.
+server_of_another_user() {
+    begin
+    save backups
+    leave
+    keys=$(sed -n 's/^directory = "\(.*\)"/\1/p' 1/chancery.toml)
+    rm "$keys"/*.key
+    chown -R 70001:70001 1/chancery.data "$keys"
+    chancery init -restore backups/*.age -config 1/chancery.toml -recoveryKeyFile key
+    [ -d 1/chancery.data/restored-audit ]
+    lacks . find 1/chancery.data "$keys" -user root
+
+    chmod 755 . && mkdir -m 755 bin && install "$BIN/chancery" bin
+    chown -R --from=root 70001:70001 1
+    setpriv --reuid 70001 --regid 70001 --clear-groups bin/chancery run -config 1/chancery.toml >>1.log 2>&1 </dev/null & PID[1]=$!
+    eventually at 1 agent allow-returns
+    eventually is_signed_for web
+    eventually prints 'node 1 +entry .* created' at 1 audit search -log admin -limit 0
+    lacks audit_copy_failing at 1 status
 }
 
 "$1"
