@@ -635,6 +635,13 @@ impl Command {
                 redemption: Some(Redemption::Host(command)),
                 ..
             }) => command.token.iter().any(|token| token.name.is_some()),
+            Self::AttestAgent(command) | Self::AttestNewAgent(command) => {
+                !command.address.is_empty() || command.member.is_some()
+            }
+            Self::ActivateAgents(command) => {
+                let mut activations = command.activations.iter();
+                activations.any(|activation| !activation.address.is_empty())
+            }
             Self::CreateInvitation(command) => command.invitation.naming() != Naming::Shared,
             Self::CreateDepartment(department) => department.policy().needs_upgrade(),
             Self::UpdateDepartment(command) => {
@@ -665,7 +672,9 @@ impl Command {
             Self::ReturnAgent(command) => !command.proof.lasting_key.is_empty(),
             Self::NoteChild(command) if command.succession.is_some() => true,
             Self::SetAuthorityScope(command) => command.scope() == AuthorityScope::Copied,
-            Self::SyncUpstream(command) => command.drops_roots_in_use,
+            Self::SyncUpstream(command) => {
+                command.drops_roots_in_use || !command.signing_root.is_empty()
+            }
             Self::NoteChild(command) => command
                 .child
                 .iter()

@@ -23,6 +23,10 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         drops_roots_in_use: true,
         ..SyncUpstream::default()
     };
+    let signed = SyncUpstream {
+        signing_root: "a".into(),
+        ..SyncUpstream::default()
+    };
     let child = Child {
         trusted_roots: Some(TrustedRoots {
             ids: vec!["a".into()],
@@ -39,6 +43,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
     };
     [
         ("record-upstream-dropping-roots", message(sync)),
+        ("record-upstream-with-signing-root", message(signed)),
         ("record-child-with-trusted-roots", message(child)),
         ("record-cluster-with-parent-servers", message(cluster)),
         ("record-waived-authority", message(authority)),

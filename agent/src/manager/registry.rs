@@ -8,6 +8,7 @@ use chancery_base::environment;
 use chancery_client::wire;
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::TrustDomain;
+use chancery_identity::selector::Selector;
 
 use super::expiry::ServerTime;
 use crate::entry::Entry;
@@ -34,6 +35,22 @@ pub(super) struct Registry {
 }
 
 impl Registry {
+    /// The entries with a selector of users without a mapping, as in [`Self::skipped`].
+    pub(super) fn never_matching(&self, unmapped: &[Selector]) -> BTreeMap<String, String> {
+        let mut found = BTreeMap::new();
+        for selector in unmapped {
+            let entries = self.entries.iter();
+            for (id, _) in entries.filter(|(_, entry)| entry.selectors.contains(selector)) {
+                let why = format!(
+                    "entry {id} matches no process, because {selector} stands for everybody without a mapping in the \
+                     agent's user namespace; run its workload as another user"
+                );
+                found.insert(id.clone(), why);
+            }
+        }
+        found
+    }
+
     /// The update from which a [`RegistryBuilder`] builds this registry again, without `skipped`.
     pub(super) fn to_update(&self) -> Update {
         let entries = self.entries.values().chain(self.expired.values());
@@ -165,6 +182,10 @@ impl RegistryBuilder {
         }
         for bundle in part.bundles {
             let bundle = wire::bundle(&bundle)?;
+            // A restore can lift a taint. With its old window, every new SVID would be due at once.
+            for root in bundle.x509_authorities.iter().filter(|a| !a.is_tainted()) {
+                self.renewals.remove(&root.authority_id());
+            }
             let name = bundle.trust_domain.as_str().to_owned();
             self.bundles.insert(name, Arc::new(bundle));
         }
@@ -306,6 +327,14 @@ mod tests {
     }
 
     #[test]
+    fn never_matching_names_entries_with_such_a_selector() {
+        let registry = received(&[("a", None)], environment::now());
+        let found = |text: &str| registry.never_matching(&[Selector::parse(text).expect("valid")]);
+        assert!(found("unix:uid:1")["a"].contains("because unix:uid:1 stands"));
+        assert!(found("unix:uid:65534").is_empty());
+    }
+
+    #[test]
     fn to_update_stored_and_read_gives_the_same_registry() {
         let now = environment::now();
         let before = received(&[("a", None), ("b", Some(now + 600)), ("c", Some(1))], now);
@@ -354,6 +383,25 @@ mod tests {
         let (start, end) = kept(before + 3_600);
         assert!((before..=environment::now()).contains(&start), "{start}");
         assert_eq!(end - start, 120);
+    }
+
+    #[test]
+    fn apply_root_that_has_lost_its_taint_is_not_due() {
+        let before = received(&[], environment::now());
+        let root = before.bundle.x509_authorities[0].authority_id();
+        assert!(before.due_at(Some(&root), i64::MAX, 0.5) < i64::MAX);
+        let mut restored = wire::bundle_message(&before.bundle);
+        restored.x509_authorities[0].tainted = false;
+        let mut builder = RegistryBuilder::of(&before);
+        let update = Update {
+            anew: true,
+            bundles: vec![restored],
+            ..Update::default()
+        };
+        builder.apply(update).expect("a valid update");
+        let after = builder.finish(1, &before.bundle.trust_domain);
+        let after = after.expect("has a root");
+        assert_eq!(after.due_at(Some(&root), i64::MAX, 0.5), i64::MAX);
     }
 
     #[test]

@@ -41,6 +41,9 @@ pub(super) fn sync(txn: &mut Txn<'_>, command: &SyncUpstream) -> Ruling {
     for authority in reported {
         changed |= take_over(txn, authority)?;
     }
+    if command.sequence >= before.sequence {
+        changed |= lift_taint(txn, command)?;
+    }
     if !is_older && !command.keep_missing {
         changed |= drop_others(txn, command)?;
     }
@@ -82,7 +85,7 @@ pub(super) fn has_trusted_root(txn: &Txn<'_>, root: &str) -> Result<bool, StoreE
     Ok(roots.iter().any(|root| root.upstream && !root.tainted))
 }
 
-/// Takes over one authority, or its taint, which is never undone. Returns whether anything changed.
+/// Takes over one authority, or its taint, which only [`lift_taint`] undoes. Returns whether anything changed.
 fn take_over(txn: &mut Txn<'_>, reported: &BundleAuthority) -> Result<bool, StoreError> {
     let own = txn.authority(reported.kind, &reported.id)?;
     let own = own.filter(|own| is_same(reported, own));
@@ -128,6 +131,25 @@ fn take_over(txn: &mut Txn<'_>, reported: &BundleAuthority) -> Result<bool, Stor
             Ok(true)
         }
     }
+}
+
+/// See [`SyncUpstream::signing_root`]. This cluster's authorities below the root keep their taint.
+fn lift_taint(txn: &mut Txn<'_>, command: &SyncUpstream) -> Result<bool, StoreError> {
+    let mut changed = false;
+    for reported in &command.authorities {
+        let signs = reported.kind() == AuthorityKind::X509 && reported.id == command.signing_root;
+        if !signs || reported.tainted || command.signing_root.is_empty() {
+            continue;
+        }
+        for mut known in txn.bundle_authorities_named(reported.kind, &reported.id)? {
+            if known.der == reported.der && known.tainted && !known.compromised {
+                known.tainted = false;
+                txn.put_bundle_authority(&known);
+                changed = true;
+            }
+        }
+    }
+    Ok(changed)
 }
 
 /// Removes authorities that the upstream no longer has; see [`SyncUpstream::drops_roots_in_use`].

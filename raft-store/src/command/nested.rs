@@ -25,6 +25,10 @@ pub struct SyncUpstream {
     /// is tainted, and stays until they are replaced.
     #[prost(bool, tag = "5")]
     pub drops_roots_in_use: bool,
+    /// The root below which the parent has just signed a CA. A restored parent may have lost the root's taint, and
+    /// then this cluster lifts it too, unless the root's key may be stolen.
+    #[prost(string, tag = "6")]
+    pub signing_root: String,
 }
 
 /// See [`super::Command::SetParentServers`].

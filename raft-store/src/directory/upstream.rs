@@ -52,6 +52,7 @@ impl Directory {
             sequence: whole.sequence,
             keep_missing: whole.keep_missing,
             drops_roots_in_use: whole.drops_roots_in_use,
+            signing_root: whole.signing_root.clone(),
             key_changes: Some(KeyChanges {
                 bundle_sequence: self.cluster().bundle_sequence,
                 missing: missing.collect(),

@@ -286,6 +286,43 @@ fn sync_upstream_dropping_a_root_in_use_stops_its_authority() {
 }
 
 #[test]
+fn sync_upstream_signing_root_loses_its_taint_unless_it_is_stolen() {
+    let signed = |sequence, below: &str, authorities: &[BundleAuthority]| {
+        Command::SyncUpstream(SyncUpstream {
+            authorities: authorities.to_vec(),
+            sequence,
+            signing_root: below.into(),
+            ..SyncUpstream::default()
+        })
+    };
+    let stolen = BundleAuthority {
+        compromised: true,
+        ..tainted(root("r0"))
+    };
+    let mut world = World::new();
+    world.ok(sync(1, &[root("r0"), root("r1")]));
+    activate(&mut world, AuthorityKind::X509, 1, "r1");
+    world.ok(sync(5, &[stolen, tainted(root("r1")), root("r2")]));
+    activate(&mut world, AuthorityKind::X509, 2, "r2");
+
+    let restored = [root("r0"), root("r1"), root("r2")];
+    world.ok(signed(4, "r1", &restored));
+    assert_eq!(bundle(&world), ["r0!", "r1!", "r2"], "an older bundle");
+    world.ok(signed(9, "r0", &restored));
+    assert_eq!(bundle(&world), ["r0!", "r1!", "r2"], "a stolen root");
+    let unchanged = [root("r0"), tainted(root("r1")), root("r2")];
+    world.ok(signed(9, "r1", &unchanged));
+    assert_eq!(bundle(&world), ["r0!", "r1!", "r2"], "tainted upstream");
+
+    world.ok(signed(9, "r1", &restored));
+    assert_eq!(bundle(&world), ["r0!", "r1", "r2"]);
+    assert!(world.changes.contains(&ChangeKind::BundleChanged));
+    assert!(own(&world, AuthorityKind::X509, "x509-1").tainted);
+    activate(&mut world, AuthorityKind::X509, 3, "r1");
+    assert_eq!(signed(9, "r1", &[]).feature_level(), Some(25));
+}
+
+#[test]
 fn set_parent_servers_replaces_the_list_within_its_limits() {
     let set = |address: &str, count| {
         Command::SetParentServers(SetParentServers {

@@ -252,7 +252,11 @@ fn entry_command() -> impl Strategy<Value = Command> {
 }
 
 fn agent_command() -> impl Strategy<Value = Command> {
-    let activation = (agent(), serial()).prop_map(|(path, serial)| Activation { path, serial });
+    let activation = (agent(), serial()).prop_map(|(path, serial)| Activation {
+        address: String::new(),
+        path,
+        serial,
+    });
     prop_oneof![
             3 => (
                 agent(),
@@ -262,7 +266,7 @@ fn agent_command() -> impl Strategy<Value = Command> {
                 prop::option::of(token_sha256()),
                 prop::option::of(noted_holders()),
             ).prop_map(
-                |(path, selectors, serial, can_reattest, token, holder)| Command::AttestAgent(AttestAgent { return_key: Vec::new(),
+                |(path, selectors, serial, can_reattest, token, holder)| Command::AttestAgent(AttestAgent { address: String::new(), member: None, return_key: Vec::new(),
                     key_sha256: Vec::new(),
     is_key_unproven: false,
                     path,
@@ -493,11 +497,13 @@ fn upstream_command() -> impl Strategy<Value = Command> {
     let told = (
         prop::collection::vec(told, 0..4),
         0u64..4,
-        any::<[bool; 2]>(),
+        any::<[bool; 3]>(),
     );
     told.prop_map(
-        |(authorities, sequence, [keep_missing, drops_roots_in_use])| {
+        |(authorities, sequence, [keep_missing, drops_roots_in_use, has_signed])| {
+            let signing_root = authorities.first().filter(|_| has_signed);
             Command::SyncUpstream(SyncUpstream {
+                signing_root: signing_root.map(|a| a.id.clone()).unwrap_or_default(),
                 authorities,
                 sequence,
                 keep_missing,

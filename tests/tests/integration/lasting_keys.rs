@@ -11,3 +11,8 @@ fn hosts_return_after_restore_rotation_and_twenty_days() -> anyhow::Result<()> {
 fn old_copy_of_a_disk_is_refused_before_and_after_a_restore() -> anyhow::Result<()> {
     run("lasting_keys.sh", "old_copies")
 }
+
+#[test]
+fn department_signs_again_after_its_parent_is_restored_to_before_a_taint() -> anyhow::Result<()> {
+    run("lasting_keys.sh", "restore_before_a_taint")
+}

@@ -23,7 +23,7 @@ back_up() { chancery backup full -config 1/chancery.toml -directory backups; }
 restore() {
     stop 1
     rm -r 1
-    set_up 1 init -restore backups/*.age -recoveryKeyFile 1.recovery-key
+    set_up 1 init -restore backups/*.age -recoveryKeyFile 1.recovery-key -acceptIncompleteLog
     start 1
 }
 verifies_now() {
@@ -75,6 +75,41 @@ old_copies() {
     is_refused late
     eventually prints host_key_copied at 1 cluster status
     eventually verifies_now db
+}
+
+is_below() { # a host, a file with one root
+    chancery-agent api fetch x509 -socketPath "$1/public/api.sock" -write "$1" &&
+        openssl verify -CAfile "$2" -untrusted "$1/svid.0.pem" "$1/svid.0.pem"
+}
+
+restore_before_a_taint() {
+    first
+    host 1 web ''
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
+    start 2
+    host 2 till /shop
+    for name in web till; do eventually test -e "$name/chancery-agent.data/agent.lasting-key"; done
+    at 1 bundle show >old.pem
+    back_up
+    old=$(at 1 localauthority x509 show | awk '/Authority ID/ && !seen++ { print $3 }')
+    new=$(at 1 localauthority x509 prepare | awk '/Authority ID/ && !seen++ { print $3 }')
+    eventually roots 2 2
+    eventually at 1 localauthority x509 activate -authorityID "$new"
+    at 1 localauthority x509 taint -authorityID "$old"
+    at 1 bundle show | awk '/BEGIN/ { count++ } count == 2' >new.pem
+    for name in web till; do eventually is_below "$name" new.pem; done
+
+    restore
+    at 1 agent allow-returns
+    for name in web till; do
+        eventually is_below "$name" old.pem
+        eventually is_signed_for "$name"
+    done
+    # An agent that still took the root for tainted would renew once a second meanwhile.
+    count=$(renewals web)
+    at 2 rotate -kind x509 -wait 100s
+    eventually verifies 2 shop/minted
+    [ "$(renewals web)" -le $((count + 2)) ]
 }
 
 "$1"

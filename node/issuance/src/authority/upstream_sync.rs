@@ -19,6 +19,7 @@ pub(super) fn sync_command(
         sequence: bundle.sequence,
         keep_missing: upstream.is_ca(),
         key_changes: None,
+        signing_root: String::new(),
         drops_roots_in_use: !upstream.is_ca() && directory.cluster().is_upgraded(),
     };
     let stolen = upstream.stolen_roots();

@@ -41,6 +41,9 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from
 const AWAY_AFTER: u32 = 4;
 /// How often the changes of the upstream's bundle are proposed before the whole bundle is.
 const CHANGES_TRIED_MAX: usize = 3;
+/// How long a parent that signs below a stolen root is not asked again, unless its bundle changes. It limits the
+/// number of valid CA certificates, and counts those that this cluster discards.
+const STOLEN_ROOT_PAUSE: Duration = Duration::from_secs(15 * 60);
 
 /// The upstream CA and this node's tasks for it. Cheap to clone.
 #[derive(Clone)]
@@ -52,6 +55,8 @@ pub struct UpstreamTasks {
     done: Arc<Notify>,
     /// The newest version of the upstream's bundle that this cluster's running hosts have.
     confirmed_bundle: Arc<AtomicU64>,
+    /// The version of the parent's bundle at which it last signed below a stolen root, and when.
+    signed_below_stolen: Arc<Mutex<Option<(u64, Instant)>>>,
 }
 
 /// A step for one slot that calls the upstream.
@@ -89,6 +94,10 @@ pub(super) enum UpstreamTaskError {
     Defect(String),
     #[error("the upstream still signs under a root that it has tainted")]
     Tainted,
+    #[error(
+        "the parent signs below a root that it has reported as stolen, probably since a restore; run `chancery rotate -compromised` in the topmost cluster"
+    )]
+    Stolen,
     #[error("the upstream's bundle was not recorded")]
     Write(#[from] ProposeError),
     #[error("the upstream's bundle was not recorded: {0:?}")]
@@ -195,6 +204,7 @@ impl UpstreamTasks {
             lost: Arc::default(),
             done: Arc::default(),
             confirmed_bundle: Arc::default(),
+            signed_below_stolen: Arc::default(),
         }
     }
 
@@ -335,6 +345,12 @@ impl UpstreamTasks {
         &self,
         asked: &KeyToCertify<'_>,
     ) -> Result<Certified, UpstreamTaskError> {
+        let stolen = *chancery_base::lock(&self.signed_below_stolen);
+        if stolen.is_some_and(|(sequence, at)| {
+            sequence == upstream_sequence(&asked.state.local()) && at.elapsed() < STOLEN_ROOT_PAUSE
+        }) {
+            return Err(UpstreamTaskError::Stolen);
+        }
         let request = asked.request().await?.sign(asked.signer).await?;
         // Without a quorum the certificate could not be recorded, and the upstream counts what it
         // signs.
@@ -350,7 +366,47 @@ impl UpstreamTasks {
                 }
             })?;
         self.record_bundle(asked.state, &minted.bundle).await?;
+        if !self.upstream.is_ca() {
+            self.accept_root(asked.state, &minted.bundle, &certified.root)
+                .await?;
+        }
         Ok(certified)
+    }
+
+    /// Makes sure that this cluster can sign below `root`, with which the parent has just signed. The root is
+    /// tainted only here if the parent was restored from an older backup.
+    async fn accept_root(
+        &self,
+        state: &StateHandle,
+        bundle: &Bundle,
+        root: &str,
+    ) -> Result<(), UpstreamTaskError> {
+        let tainted = || {
+            let directory = state.local();
+            let roots = directory.federation().authorities_of(AuthorityKind::X509);
+            let found = roots.iter().find(|known| known.id == root && known.tainted);
+            found.cloned()
+        };
+        let Some(known) = tainted() else {
+            return Ok(());
+        };
+        if bundle.sequence < upstream_sequence(&state.local()) {
+            return Err(UpstreamTaskError::Tainted);
+        }
+        if known.compromised {
+            *chancery_base::lock(&self.signed_below_stolen) =
+                Some((bundle.sequence, Instant::now()));
+            return Err(UpstreamTaskError::Stolen);
+        }
+        let command = sync_command(&state.local(), &*self.upstream, bundle);
+        if let Some(mut command) = command.filter(|_| state.local().cluster().is_upgraded()) {
+            root.clone_into(&mut command.signing_root);
+            propose_sync(state, command).await?;
+        }
+        match tainted() {
+            Some(_) => Err(UpstreamTaskError::Tainted),
+            None => Ok(()),
+        }
     }
 
     /// Copies the upstream's trust bundle to the replicated state.
@@ -385,6 +441,11 @@ async fn propose_sync(state: &StateHandle, whole: SyncUpstream) -> Result<(), Up
         }
     }
     propose(whole).await
+}
+
+/// The version of the upstream's bundle that was recorded last.
+fn upstream_sequence(directory: &Directory) -> u64 {
+    directory.cluster().upstream.map_or(0, |seen| seen.sequence)
 }
 
 /// The roots of the upstream CA in the trust bundle, and whether they are tainted.
