@@ -154,7 +154,9 @@ pub(super) fn run(verb: &Init, file: &Path, host: &mut Host<'_>) -> anyhow::Resu
             options.accept_new_roots,
             "{why}. Pass -acceptNewRoots: the roots stay if the plugin has their shared keys"
         ),
-        Some(found) => machine.say(&format!("Hosts will trust this server: {found}"))?,
+        Some(found) => machine.say(&format!(
+            "Hosts will trust this server, unless its root was revoked after the backup: {found}"
+        ))?,
         None if verb.drill => {}
         None => machine.say(
             "Warning: the cluster gets new roots. Every host and department must join again.",

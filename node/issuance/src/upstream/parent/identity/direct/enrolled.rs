@@ -67,10 +67,17 @@ impl Direct {
         };
         if let Err(UpstreamError::Refused(why) | UpstreamError::Unusable(why)) = &mut attested {
             let servers = enrolment.servers.join(",");
+            // systemd's copy is read-only, and is made when the service starts.
+            let stored = chancery_base::package::stored_credential(&path);
+            let restart = if stored.is_some() {
+                ", then restart this server"
+            } else {
+                ""
+            };
             *why = format!(
                 "{why}; if no other member vouches for node {me}, run `chancery invite department {name} -member {me} -address {servers} \
-                 -write -` at the parent, and replace {} with its output",
-                path.display()
+                 -write -` at the parent, and replace {} with its output{restart}",
+                stored.as_deref().unwrap_or(&path).display()
             );
         }
         attested
