@@ -1,7 +1,7 @@
 //! Stored samples of agents' keys, renewals, enrolments and remembered requests.
 
-use chancery_raft_store::command::{AttestAgent, RenewAgent};
-use chancery_raft_store::model::{DownstreamMember, Invitation, RequestMemory};
+use chancery_raft_store::command::{Activation, AttestAgent, RenewAgent};
+use chancery_raft_store::model::{Agent, DownstreamMember, Invitation, RequestMemory};
 
 use crate::samples::{Sample, message};
 
@@ -27,7 +27,30 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         applied_at: 3,
         ..RequestMemory::default()
     };
+    let address = || "192.0.2.1".to_owned();
     vec![
+        (
+            "record-agent-with-address".to_owned(),
+            message(Agent {
+                address: address(),
+                ..Agent::default()
+            }),
+        ),
+        (
+            "record-activation-with-address".to_owned(),
+            message(Activation {
+                address: address(),
+                ..Activation::default()
+            }),
+        ),
+        (
+            "record-attestation-with-address-and-member".to_owned(),
+            message(AttestAgent {
+                address: address(),
+                member: Some(Box::new(member.clone())),
+                ..AttestAgent::default()
+            }),
+        ),
         (
             "record-request-memory-with-time".to_owned(),
             message(memory),

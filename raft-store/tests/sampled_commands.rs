@@ -109,6 +109,8 @@ pub(crate) fn registering() -> [Command; 11] {
             accept_similar_alias: false,
         }),
         Command::AttestAgent(AttestAgent {
+            address: String::new(),
+            member: None,
             return_key: Vec::new(),
             key_sha256: Vec::new(),
             is_key_unproven: false,
@@ -133,6 +135,7 @@ pub(crate) fn registering() -> [Command; 11] {
         }),
         Command::ActivateAgents(ActivateAgents {
             activations: vec![Activation {
+                address: String::new(),
                 path: path.clone(),
                 serial: "2".into(),
             }],
@@ -412,8 +415,9 @@ pub(crate) fn looking_down() -> Vec<Command> {
     ]
 }
 
-pub(crate) fn commands() -> Vec<(String, Sample)> {
-    let all = joining()
+/// One command of each kind.
+pub(crate) fn one_of_each() -> impl Iterator<Item = Command> {
+    joining()
         .into_iter()
         .chain(changing_members())
         .chain(registering())
@@ -438,7 +442,11 @@ pub(crate) fn commands() -> Vec<(String, Sample)> {
         .chain(crate::sampled_faults::commands())
         .chain(crate::sampled_revocations::commands())
         .chain(crate::sampled_rotations::commands())
-        .chain(crate::sampled_hosts::commands());
+        .chain(crate::sampled_hosts::commands())
+}
+
+pub(crate) fn commands() -> Vec<(String, Sample)> {
+    let all = one_of_each();
     all.map(|command| {
         let name = format!("command-{}", command.name());
         let encode = |p: &Proposal| codec::encode_proposal(p);

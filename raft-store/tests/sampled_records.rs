@@ -250,8 +250,11 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         agent_version: "1.14.0".into(),
         origin: None,
         downstream_keys: Vec::new(),
+        name_from_administrator: None,
+        earlier_addresses: Vec::new(),
         lasting_key: Vec::new(),
         presence: 0,
+        address: String::new(),
         machine: Vec::new(),
     };
     let member = Member {

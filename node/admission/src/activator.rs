@@ -1,10 +1,11 @@
-//! Makes renewed agent SVIDs current after their first use.
+//! Makes renewed agent SVIDs current after their first use, and records new addresses of agents.
 //!
 //! This runs in the background: the first uses of 100 ms are written as one command, and are
 //! dropped if there is no leader. A lost activation does no harm: the agent can use a pending SVID,
-//! and its next call queues the activation again.
+//! and its next call queues the activation again. A lost address is recorded at the next renewal.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use chancery_identity::id::SpiffeId;
@@ -35,13 +36,29 @@ impl Activator {
         Self { queue }
     }
 
-    /// Queues the activation of the agent's pending SVID with this decimal serial number. Never
-    /// waits: if the queue is full, the agent's next call tries again.
-    pub(super) fn activate(&self, agent: &SpiffeId, serial: String) {
-        let _ = self.queue.try_send(Activation {
-            path: agent.path().to_owned(),
-            serial,
-        });
+    /// Queues the activation of the agent's pending SVID with this decimal serial number, and the address
+    /// of the call if the record has another. Never waits: if the queue is full, a later call tries again.
+    pub(super) fn activate(
+        &self,
+        directory: &Directory,
+        agent: &SpiffeId,
+        serial: Option<String>,
+        address: Option<IpAddr>,
+    ) {
+        let address = address
+            .filter(|_| directory.cluster().is_upgraded())
+            .map(|address| address.to_canonical().to_string())
+            .filter(|address| {
+                let record = directory.agent(agent.path());
+                record.is_some_and(|record| record.address != *address)
+            });
+        if serial.is_some() || address.is_some() {
+            let _ = self.queue.try_send(Activation {
+                path: agent.path().to_owned(),
+                serial: serial.unwrap_or_default(),
+                address: address.unwrap_or_default(),
+            });
+        }
     }
 }
 
@@ -51,7 +68,7 @@ async fn run(state: StateHandle, mut queued: mpsc::Receiver<Activation>) {
         if state.consensus().leadership().leader.is_none() {
             continue;
         }
-        let activations = still_pending(&state.local(), batch);
+        let activations = still_needed(&state.local(), batch);
         if activations.is_empty() {
             continue;
         }
@@ -87,14 +104,15 @@ async fn collect(
     batch
 }
 
-/// Drops what another call or node has activated already.
-fn still_pending(directory: &Directory, batch: BTreeSet<Activation>) -> Vec<Activation> {
-    let pending = |a: &Activation| {
-        directory
-            .agent(&a.path)
-            .is_some_and(|agent| agent.pending.iter().any(|p| p.serial == a.serial))
+/// Drops what another call or node has recorded already.
+fn still_needed(directory: &Directory, batch: BTreeSet<Activation>) -> Vec<Activation> {
+    let is_needed = |a: &Activation| {
+        directory.agent(&a.path).is_some_and(|agent| {
+            let has_moved = !a.address.is_empty() && a.address != agent.address;
+            has_moved || agent.pending.iter().any(|p| p.serial == a.serial)
+        })
     };
-    batch.into_iter().filter(pending).collect()
+    batch.into_iter().filter(is_needed).collect()
 }
 
 #[cfg(test)]
@@ -110,6 +128,7 @@ mod tests {
         Activation {
             path: path.into(),
             serial: serial.into(),
+            address: String::new(),
         }
     }
 
@@ -149,12 +168,12 @@ mod tests {
         let activator = Activator { queue };
         let agent = SpiffeId::parse("spiffe://example.org/spire/agent/a").unwrap();
         for _ in 0..3 {
-            activator.activate(&agent, "1".into());
+            activator.activate(&Directory::default(), &agent, Some("1".into()), None);
         }
     }
 
     #[test]
-    fn still_pending_drops_current_and_unknown_serials() {
+    fn still_needed_drops_current_and_unknown_serials() {
         let agent = Agent {
             path: "/a".into(),
             serial: "1".into(),
@@ -177,6 +196,6 @@ mod tests {
             activation("/a", "3"),
             activation("/b", "2"),
         ]);
-        assert_eq!(still_pending(&directory, batch), [activation("/a", "2")]);
+        assert_eq!(still_needed(&directory, batch), [activation("/a", "2")]);
     }
 }

@@ -213,10 +213,10 @@ impl Gate for LocalGate {
             activate_serial,
         } = admitted;
         if let Some(agent) = permit.agent() {
-            self.contacts
-                .note(agent.path(), caller.address().map(|address| address.ip()));
-            if let Some(serial) = activate_serial {
-                self.activator.activate(agent, serial);
+            let address = caller.address().map(|address| address.ip());
+            if self.contacts.note(agent.path(), address) || activate_serial.is_some() {
+                self.activator
+                    .activate(&self.state.local(), agent, activate_serial, address);
             }
         }
         Ok(permit)

@@ -1,4 +1,4 @@
-//! Hosts that can never come back with the identity that they have.
+//! Hosts, and removed servers of downstream clusters, that can never come back with the identity that they have.
 
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::PruneAgents;
@@ -13,7 +13,8 @@ pub(crate) fn hosts(directory: &Directory, now: i64, return_within: u32) -> Opti
     let expired_for = LISTED_FOR + i64::from(return_within);
     let paths: Vec<_> = directory
         .agents_ended_before(now.saturating_sub(expired_for))
-        .filter(|agent| agent.attestation_type == Agent::JOIN_TOKEN && !agent.is_server())
+        .filter(|agent| agent.attestation_type == Agent::JOIN_TOKEN)
+        .filter(|agent| !agent.is_server() || agent.is_removed_node())
         .filter(|agent| {
             agent
                 .pending
@@ -34,7 +35,7 @@ pub(crate) fn hosts(directory: &Directory, now: i64, return_within: u32) -> Opti
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use chancery_raft_store::model::PendingSvid;
+    use chancery_raft_store::model::{DownstreamMember, PendingSvid};
     use chancery_raft_store::view::Table;
     use prost::Message;
 
@@ -70,6 +71,19 @@ mod tests {
             expires_at: DUE + 1,
             ..PendingSvid::default()
         })));
+    }
+
+    #[test]
+    fn hosts_selects_a_server_only_after_its_cluster_has_removed_it() {
+        for refused in [true, false] {
+            let member = DownstreamMember {
+                removed: true,
+                refused,
+                ..DownstreamMember::default()
+            };
+            let is_selected = is_pruned(|agent| agent.member = Some(Box::new(member)));
+            assert_eq!(is_selected, refused);
+        }
     }
 
     #[test]

@@ -2,13 +2,14 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 
+use super::address::Moves;
 use super::confine::Confinement;
 use super::{Ruling, creator, entry, host, ledger, lock, origin, rotation};
 use crate::command::{
     ActivateAgents, AgentPath, AttestAgent, CreateJoinToken, ImportBan, NoteHolders, Outcome,
     PruneAgents, PruneJoinTokens, Refusal, RenewAgent, SetAgentVersion,
 };
-use crate::model::{Agent, Entry, JoinToken, PendingSvid, Presence, TokenUse};
+use crate::model::{Agent, Entry, JoinToken, PendingSvid, Presence, Right, TokenUse};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -119,6 +120,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     if command.serial.is_empty() || command.path.is_empty() {
         return Ok(Err(Refusal::Malformed));
     }
+    let name_from_administrator = name_from_administrator(txn, &command.token_sha256)?;
     let (mut department, mut return_within) = (String::new(), None);
     let (mut origin, mut name, mut member) = (command.origin.clone(), None, None);
     if !command.token_sha256.is_empty() {
@@ -158,6 +160,14 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     let mut selectors = command.selectors.clone();
     selectors.sort();
     selectors.dedup();
+    // Only the tokens of enrolments have a window of their own.
+    if return_within.is_some() && member.is_none() {
+        member.clone_from(&command.member);
+    }
+    let earlier_addresses = match &existing {
+        Some(agent) => Moves::default().earlier_addresses(txn, agent, &command.address)?,
+        None => Vec::new(),
+    };
     let presence = existing.as_ref().map_or(0, |agent| agent.presence);
     let (sequence, agent_version) = match existing {
         Some(agent) => (agent.sequence, agent.agent_version),
@@ -181,6 +191,8 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         machine: name.map(|claim| claim.machine).unwrap_or_default(),
         lasting_key: Vec::new(),
         presence,
+        address: command.address.clone(),
+        earlier_addresses,
         locked: false,
         token_use: (!command.key_sha256.is_empty()).then(|| TokenUse {
             key_sha256: command.key_sha256.clone(),
@@ -188,8 +200,38 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         }),
         origin,
         downstream_keys: Vec::new(),
+        name_from_administrator,
     });
     note_holder(txn, command.holder.as_ref())
+}
+
+/// [`Agent::name_from_administrator`] of the host that uses this join token.
+fn name_from_administrator(txn: &Txn<'_>, sha256: &[u8]) -> Result<Option<String>, StoreError> {
+    if sha256.is_empty() {
+        return Ok(None);
+    }
+    let Some(JoinToken {
+        creator: Some(creator),
+        department,
+        name,
+        ..
+    }) = txn.join_token(sha256)?
+    else {
+        return Ok(None);
+    };
+    if department.is_empty() && txn.estate()?.department.is_none() {
+        return Ok(None);
+    }
+    if let Some(principal) = &creator.principal
+        && !creator::rights(txn, principal)?.everywhere(Right::Administer)
+    {
+        return Ok(None);
+    }
+    let alias = name.map(|claim| txn.entry(&claim.alias_id)).transpose()?;
+    // An editor may have changed the name since.
+    let alias = alias.flatten().filter(|alias| alias.revision_number == 0);
+    let path = alias.map(|alias| alias.spiffe_path.to_string());
+    Ok(Some(path.unwrap_or_default()))
 }
 
 /// Repeats an attestation whose join token is used. The earlier SVID stays valid, because the agent
@@ -284,21 +326,28 @@ pub(super) fn renew(txn: &mut Txn<'_>, command: &RenewAgent) -> Ruling {
     note_holder(txn, command.holder.as_ref())
 }
 
-/// Makes pending serials current and drops older ones. A serial that is no longer pending is
-/// skipped: another node activated it first, or the agent was deleted.
+/// Records new addresses, makes pending serials current and drops older ones. A serial that is no longer
+/// pending is skipped: another node activated it first, or the agent was deleted.
 pub(super) fn activate(txn: &mut Txn<'_>, command: &ActivateAgents) -> Ruling {
+    let mut moves = Moves::default();
     for activation in &command.activations {
-        let Some(agent) = txn.agent(&activation.path)? else {
+        let Some(mut agent) = txn.agent(&activation.path)? else {
             continue;
         };
-        let Some(at) = agent
+        let has_moved = !activation.address.is_empty() && agent.address != activation.address;
+        if has_moved {
+            agent.earlier_addresses = moves.earlier_addresses(txn, &agent, &activation.address)?;
+            agent.address.clone_from(&activation.address);
+        }
+        let pending = agent
             .pending
             .iter()
-            .position(|p| p.serial == activation.serial)
-        else {
-            continue;
-        };
-        make_current(txn, agent, at);
+            .position(|p| p.serial == activation.serial);
+        match pending {
+            Some(at) => make_current(txn, agent, at),
+            None if has_moved => txn.put_agent(&agent),
+            None => {}
+        }
     }
     Ok(Ok(Outcome::default()))
 }

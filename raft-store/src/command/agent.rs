@@ -3,7 +3,7 @@
 use prost::Message;
 
 use super::NoteHolders;
-use crate::model::{Entry, JoinToken, Origin, Selector};
+use crate::model::{DownstreamMember, Entry, JoinToken, Origin, Selector};
 
 /// See [`super::Command::CreateJoinToken`].
 #[derive(Clone, PartialEq, Message)]
@@ -62,6 +62,12 @@ pub struct AttestAgent {
     /// What the attestor has verified. A join token has its own origin.
     #[prost(message, optional, boxed, tag = "12")]
     pub origin: Option<Box<Origin>>,
+    /// See [`crate::model::Agent::address`].
+    #[prost(string, tag = "13")]
+    pub address: String,
+    /// The node of a downstream cluster that the caller says it is. It counts only with the token of an enrolment.
+    #[prost(message, optional, boxed, tag = "14")]
+    pub member: Option<Box<DownstreamMember>>,
 }
 
 /// See [`super::Command::RenewAgent`].
@@ -87,15 +93,18 @@ pub struct RenewAgent {
     pub caller_serial: String,
 }
 
-/// One SVID that was used for the first time.
+/// A call of an agent with an SVID that it uses for the first time, or from a new address.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct Activation {
     /// Path of the agent's SPIFFE ID.
     #[prost(string, tag = "1")]
     pub path: String,
-    /// Decimal serial.
+    /// Decimal serial; empty if only the address is new.
     #[prost(string, tag = "2")]
     pub serial: String,
+    /// See [`crate::model::Agent::address`]; empty if it has not changed.
+    #[prost(string, tag = "3")]
+    pub address: String,
 }
 
 /// See [`super::Command::ActivateAgents`].

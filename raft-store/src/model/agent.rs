@@ -107,15 +107,26 @@ pub struct Agent {
     /// Whether its `chancery-agent` runs.
     #[prost(enumeration = "Presence", tag = "20")]
     pub presence: i32,
+    /// The IP address from which it last called, in canonical form; empty if that is unknown.
+    #[prost(string, tag = "21")]
+    pub address: String,
+    /// Set if an administrator of the whole cluster created its join token, within a department: the path of the name
+    /// that the token gave it, which may be empty. Any other host of a department may be an editor's machine.
+    #[prost(string, optional, tag = "22")]
+    pub name_from_administrator: Option<String>,
+    /// Its first address, and later ones from which somebody had signed in when it left them. A copy of its key can change
+    /// `address`, but cannot remove these.
+    #[prost(string, repeated, tag = "23")]
+    pub earlier_addresses: Vec<String>,
 }
 
 /// What the servers last recorded about a host's agent. It is only for reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum Presence {
-    /// Nobody expects it to call: it has shut down, or it cannot report a shutdown, as SPIRE's agent.
+    /// Nobody expects it to call: its machine was powered off, or it cannot report that, as SPIRE's agent.
     NotExpected = 0,
-    /// It has connected, and has not shut down since.
+    /// It has connected, and its machine has not been powered off since.
     Running = 1,
     /// It was running, and has lost contact.
     Silent = 2,

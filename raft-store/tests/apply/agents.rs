@@ -1,9 +1,10 @@
 //! Agents: attestation, renewal, bans.
 
 use chancery_raft_store::command::{
-    ActivateAgents, Activation, AttestAgent, ImportBan, RenewAgent, SetAgentVersion, SetPresence,
+    ActivateAgents, Activation, AttestAgent, CreateSignIn, ImportBan, RenewAgent, SetAgentVersion,
+    SetPresence,
 };
-use chancery_raft_store::model::Presence;
+use chancery_raft_store::model::{Presence, SignIn};
 use chancery_raft_store::{Command, Refusal};
 
 use super::{AGENT, World, agent_path, attest, attestation, renew};
@@ -11,6 +12,7 @@ use crate::support::selector;
 
 pub(super) fn activate(serials: &[&str]) -> Command {
     let activation = |serial: &&str| Activation {
+        address: String::new(),
         path: AGENT.into(),
         serial: (*serial).into(),
     };
@@ -49,6 +51,67 @@ fn set_presence_outlasts_an_attestation_until_spires_agent_takes_over() {
         }));
         assert_eq!(world.agent(AGENT).unwrap().presence(), presence);
     }
+}
+
+#[test]
+fn activate_records_a_new_address_and_keeps_the_old_one_without() {
+    let mut world = World::new();
+    let attested = Command::AttestAgent(AttestAgent {
+        address: "192.0.2.1".into(),
+        ..attestation(AGENT, "1")
+    });
+    assert!(attested.feature_level().is_some());
+    world.ok(attested);
+    world.ok(renew("2"));
+    world.ok(activate(&["2"]));
+    assert_eq!(world.agent(AGENT).unwrap().address, "192.0.2.1");
+
+    let moved = Command::ActivateAgents(ActivateAgents {
+        activations: vec![Activation {
+            path: AGENT.into(),
+            serial: String::new(),
+            address: "192.0.2.2".into(),
+        }],
+    });
+    assert!(moved.feature_level().is_some());
+    world.ok(moved);
+    let agent = world.agent(AGENT).unwrap();
+    assert_eq!((&*agent.address, &*agent.serial), ("192.0.2.2", "2"));
+}
+
+#[test]
+fn moves_keep_the_first_address_and_those_of_sign_ins() {
+    let mut world = World::new();
+    let attest_from = |host: u8| {
+        Command::AttestAgent(AttestAgent {
+            address: format!("192.0.2.{host}"),
+            ..attestation(AGENT, &host.to_string())
+        })
+    };
+    let sign_in = SignIn {
+        token_sha256: vec![1; 32],
+        key_sha256: vec![1; 32],
+        token_expires_at: i64::from(i32::MAX) * 2,
+        subject: "user:p:a".into(),
+        address: "[::ffff:192.0.2.3]:4000".into(),
+        ..SignIn::default()
+    };
+    world.ok(Command::CreateSignIn(CreateSignIn { sign_in, ttl: 30 }));
+    world.ok(attest_from(1));
+    for host in 2..50 {
+        world.ok(Command::ActivateAgents(ActivateAgents {
+            activations: vec![Activation {
+                path: AGENT.into(),
+                serial: String::new(),
+                address: format!("192.0.2.{host}"),
+            }],
+        }));
+    }
+    world.ok(attest_from(50));
+    assert_eq!(
+        world.agent(AGENT).unwrap().earlier_addresses,
+        ["192.0.2.1", "192.0.2.3"]
+    );
 }
 
 #[test]
@@ -201,6 +264,7 @@ fn activate_serial_not_pending_changes_nothing() {
     world.ok(activate(&["2", "3", "9"]));
     world.ok(Command::ActivateAgents(ActivateAgents {
         activations: vec![Activation {
+            address: String::new(),
             path: "/spire/agent/none".into(),
             serial: "2".into(),
         }],

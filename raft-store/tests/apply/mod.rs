@@ -43,6 +43,7 @@ use chancery_raft_store::store::StoreError;
 use chancery_raft_store::view::{Table, Txn, Writes, meta};
 use chancery_raft_store::{ChangeKind, Command, Outcome, Proposal, Refusal};
 
+use crate::recorded_logs::Notes;
 use crate::support::{Map, Rows, found, selector, write_to};
 
 /// A founded cluster.
@@ -53,6 +54,7 @@ struct World {
     /// 0 unless a test counts running time.
     running_ms: i64,
     changes: Vec<ChangeKind>,
+    notes: Notes,
 }
 
 const START_MS: i64 = 1_800_000_000_000;
@@ -65,6 +67,7 @@ impl World {
             time_ms: START_MS,
             running_ms: 0,
             changes: Vec::new(),
+            notes: Notes::default(),
         }
     }
 
@@ -76,6 +79,7 @@ impl World {
 
     fn propose(&mut self, proposal: &Proposal) -> Outcome {
         self.index += 1;
+        self.notes.add(self.index, proposal);
         let applied = apply(&Map(&self.rows), &Writes::new(), self.index, proposal).unwrap();
         write_to(&mut self.rows, applied.writes);
         self.changes = applied.changes.into_iter().map(|c| c.kind).collect();
@@ -164,6 +168,8 @@ const AGENT: &str = "/spire/agent/x509pop/a";
 
 fn attestation(path: &str, serial: &str) -> AttestAgent {
     AttestAgent {
+        address: String::new(),
+        member: None,
         return_key: Vec::new(),
         key_sha256: Vec::new(),
         is_key_unproven: false,

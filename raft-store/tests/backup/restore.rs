@@ -223,6 +223,7 @@ async fn restored_agent_may_hold_unrecorded_svids_until_it_uses_a_newer_one() {
     assert!(holds(&node, RESTORED_AT), "it uses the SVID that it has");
 
     let activation = Activation {
+        address: String::new(),
         path: AGENT.into(),
         serial: "6".into(),
     };

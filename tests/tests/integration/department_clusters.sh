@@ -40,10 +40,11 @@ second_cluster() {
     is_well 1
 }
 
+has_attested_members() { [ "$(at 1 audit search -log admin -limit 0 -output json | grep -c '"attest_agent".*"member":{')" = "$1" ]; }
 lost_server() {
     three_servers
-    # The parent must know which of its agents is node 3, to remove it later.
-    eventually at 1 lock -server shop/3 -reason test -dryRun
+    # The parent learns the node of each agent with its attestation, so a server can stop at any time.
+    eventually has_attested_members 3
     refuses -force at 2 invite server -replaces 3
     stop 4
     stop 1
@@ -53,7 +54,9 @@ lost_server() {
     eventually prints '^4 +voter' at 2 cluster members
     eventually verifies_offline 5
     start 1
-    eventually prints "^3 attested" at 1 agent count
+    eventually prints '^4 attested' at 1 agent count
+    eventually prints ' removed ' at 1 host list
+    [ "$(grep -c ' removed ' out)" = 1 ]
     at 2 rotate -kind x509
     verifies 5 shop/new
     is_well 2
@@ -167,7 +170,7 @@ stays_retired() {
     refuses "is the retired cluster $old of department shop.*set-aside" set_up 2 join <again
 
     # Its backup is refused too, also with an enrolment file, which `join` does not check.
-    set_up 3 init -restore ./*.age -recoveryKeyFile 2.recovery-key
+    set_up 3 init -restore ./*.age -recoveryKeyFile 2.recovery-key -acceptIncompleteLog
     refuses "restored or recovered from the retired cluster $old" set_up 3 join <again
     for n in 2 3; do
         at 1 department enrol shop -sharedTrustDomain -write - >"$(sed -n 's/^enrolment_file = "\(.*\)"/\1/p' "$n/chancery.toml")"

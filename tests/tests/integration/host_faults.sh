@@ -21,7 +21,7 @@ empty() { rmdir "$1/agent.json.part"; }
 restore() {
     stop 1
     mv 1/chancery.data "before-$1"
-    chancery backup restore -config 1/chancery.toml -file "$1"
+    chancery backup restore -config 1/chancery.toml -file "$1" -acceptIncompleteLog
     start 1
 }
 
@@ -173,7 +173,7 @@ full_disk_of_a_department() {
     at 1 department create shop
     at 1 invite department shop -sharedTrustDomain | set_up 2 join
     start 2
-    eventually prints note_downstream_member at 1 audit search -log admin -limit 0 -output json
+    eventually verifies 2 shop/web
     fill 2/chancery.data/upstream
     logs_more 3 'Renewing agent SVID' 1
     stop 2

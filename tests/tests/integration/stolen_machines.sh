@@ -28,11 +28,33 @@ host_lock() {
     fails as thief host list
     as responder host list
 
-    # After a restart, the server does not know the address of a host that is offline.
+    # After a restart, the server still knows the address of a host that is offline, and so the sign-ins from there.
     stop verifier; stop 1; start 1
-    refuses "No running server knows the host's address" at 1 lock -host verifier -reason test
+    prints '^verifier +offline' at 1 host list 127.0.0.1
+    at 1 lock -host verifier -reason test
     prints '^verifier +locked' at 1 host list
-    as responder lock -host verifier -reason test
+    fails as responder host list
+}
+
+# The host and a person on it first call from 127.0.0.2, through a relay. The host's key then calls from 127.0.0.1.
+moved_host() {
+    first
+    local relay="127.0.0.1:$((PORT + 6))"
+    python3 -B "$(dirname "$0")/relay.py" $((PORT + 6)) $((PORT + 3)) 127.0.0.2 >relay.log 2>&1 & PID[relay]=$!
+    eventually grep -q listening relay.log
+    at 1 invite admin on-the-host -address "$relay" | as thief login -invitation
+    at 1 invite admin elsewhere | as colleague login -invitation
+    prints 'on-the-host +127.0.0.2:' at 1 signin list
+    at 1 invite host stolen -address "$relay" | chancery-agent join -dir stolen
+    run_agent stolen
+    eventually chancery-agent healthcheck -socketPath stolen/public/api.sock
+    stop stolen; stop relay
+    sed -i "s/$relay/127.0.0.1:$((PORT + 3))/" stolen/agent.toml
+    run_agent stolen
+    eventually prints '^stolen +online' at 1 host list 127.0.0.1
+
+    prints 'on-the-host from 127.0.0.2' as colleague lock -host stolen -reason test
+    lacks on-the-host at 1 signin list
 }
 
 # Machine 5 tries to join by the cluster secret.
@@ -68,10 +90,14 @@ member() {
     prints 'Would remove node 3' at 1 lock -server 3 -reason test -dryRun
     # The hosts on the machine come first. On loopback, they are only named.
     grep -A 1 'not locked: web-1' out | grep -q 'Would remove node 3'
+    grep -q 'Would replace all keys' out
     trusted stolen
 
     refuses '-confirmServer 4' at 1 lock -server 3 -reason test -force -wait 1s
     grep -q 'thief may have added' out
+    eventually refuses 'confirms no server' at 4 rotate -compromised -confirmServer 4 -wait 0s
+    eventually refuses 'confirms no server' at 4 lock -server 3 -reason test -confirmServer 4 -wait 0s
+    refuses '-confirmServer 4' at 1 lock -server 3 -reason test -wait 0s
     is_signed_for web-1
     at 1 lock -server 3 -reason test -confirmServer 4 -force -wait 1s
     fails trusted stolen
@@ -138,6 +164,14 @@ department_member() {
 
     refuses 'confirmServer' at 1 lock -server shop/3 -reason test
     eventually lacks '^3 ' at 2 cluster members
+    # The department could give node 4 its keys, so the parent creates no root before it has decided about that node.
+    # shellcheck disable=SC2317 # eventually calls it.
+    waits_only_for_node_4() {
+        refuses 'waits until you have locked or confirmed' at 1 lock -server shop/3 -reason test -confirmServer 1 -confirmServer 2 &&
+            fails grep 'its cluster has removed' out
+    }
+    eventually waits_only_for_node_4
+    roots 1 1
     at 1 lock -server shop/3 -reason test -confirmServer 2 -confirmServer 4 -confirmServer 1 -force -wait 1s
     fails trusted stolen
     fails validate till "$token"

@@ -197,7 +197,7 @@ fn name<'a>(details: &'a AgentDetails, id: &'a str) -> &'a str {
 fn contact(details: &AgentDetails, agent: &Agent, now: i64) -> Html {
     let status = details.host.as_ref().map_or("", |host| &host.status);
     match &details.contact {
-        _ if status == "locked" => badge(Tone::Bad, status),
+        _ if status == "locked" || status == "removed" => badge(Tone::Bad, status),
         _ if agent.banned => badge(Tone::Bad, "banned"),
         _ if agent.x509svid_expires_at <= now => badge(Tone::Warning, "expired"),
         Some(contact) => html! { span.whole {

@@ -13,6 +13,7 @@ pub mod gcp_iit;
 pub mod http_challenge;
 pub mod k8s_psat;
 pub mod last_svid;
+mod member;
 pub mod metadata;
 pub mod sshpop;
 pub mod tpm_devid;
@@ -43,6 +44,7 @@ use crate::servers::{CALL, Servers};
 use crate::tls::is_stranger;
 use crate::wire;
 pub use attestor::{AttestorError, NoChallenges, NodeAttestor, Session};
+pub use member::Member;
 
 /// Largest bundle in bytes.
 const BUNDLE_BYTES_MAX: usize = 64 << 20;
@@ -95,6 +97,8 @@ impl AttestError {
 pub enum Proof<'a> {
     /// A token that works once.
     JoinToken(&'a str),
+    /// The same, for a node of a downstream cluster.
+    MemberToken(&'a str, Member),
     /// Any other method.
     Attestor(Box<dyn NodeAttestor>),
 }
@@ -102,7 +106,9 @@ pub enum Proof<'a> {
 impl Proof<'_> {
     async fn begin(&self) -> Result<(types::AttestationData, Box<dyn Session + '_>), Status> {
         let (payload, session): (_, Box<dyn Session>) = match self {
-            Self::JoinToken(token) => (token.as_bytes().to_vec(), Box::new(NoChallenges)),
+            Self::JoinToken(token) | Self::MemberToken(token, _) => {
+                (token.as_bytes().to_vec(), Box::new(NoChallenges))
+            }
             Self::Attestor(attestor) => attestor.begin().await.map_err(|e| self.failed(&e))?,
         };
         let r#type = self.name().to_owned();
@@ -111,7 +117,7 @@ impl Proof<'_> {
 
     fn name(&self) -> &str {
         match self {
-            Self::JoinToken(_) => "join_token",
+            Self::JoinToken(_) | Self::MemberToken(..) => "join_token",
             Self::Attestor(attestor) => attestor.name(),
         }
     }
@@ -189,7 +195,10 @@ pub async fn converse(
     }))
     .await?;
     let mut client = AgentClient::new(channel);
-    let request = wire::request(ReceiverStream::new(outgoing), waits);
+    let mut request = wire::request(ReceiverStream::new(outgoing), waits);
+    if let Proof::MemberToken(_, member) = proof {
+        member.write(request.metadata_mut());
+    }
     let responses = client.attest_agent(request).await?;
     let mut responses = responses.into_inner();
     loop {

@@ -1,6 +1,7 @@
 //! What else is on a stolen machine, by its IP address.
 
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use chancery_api::chancery::inspect::v1::Filter;
@@ -27,7 +28,7 @@ impl LocksService {
         }
     }
 
-    /// The address from which the agent last called; `None` if no running server has seen it.
+    /// The address from which the agent last called; `None` if it has not called since an older release admitted it.
     pub(crate) async fn address_of(&self, agent: &Arc<Agent>) -> Option<IpAddr> {
         let found = self
             .hosts(&Sight::default())
@@ -57,7 +58,30 @@ impl LocksService {
             .collect()
     }
 
-    /// Ends the sign-ins from the address of a host that is about to be locked, except the caller's. Their keys are on its
+    /// The hosts that have called from this address before another one, and are not shut out. A thief may have started
+    /// a copy of such a host elsewhere.
+    pub(crate) fn hosts_formerly_at(&self, address: IpAddr) -> Vec<Arc<Agent>> {
+        let (directory, text) = (self.state.local(), address.to_canonical().to_string());
+        directory
+            .agents_after(0)
+            .filter(|agent| agent.earlier_addresses.contains(&text) && agent.address != text)
+            .filter(|agent| !agent.is_server() && !agent.is_banned())
+            .cloned()
+            .collect()
+    }
+
+    /// The present and earlier addresses of a host, in canonical form.
+    async fn addresses_of(&self, agent: &Arc<Agent>) -> BTreeSet<IpAddr> {
+        let latest = self.address_of(agent).await;
+        let recorded = agent.earlier_addresses.iter().chain([&agent.address]);
+        recorded
+            .filter_map(|address| address.parse::<IpAddr>().ok())
+            .chain(latest)
+            .map(|address| address.to_canonical())
+            .collect()
+    }
+
+    /// Ends the sign-ins from the addresses of a host that is about to be locked, except the caller's. Their keys are on its
     /// disk, and could lift the lock. Returns their number.
     pub(crate) async fn end_sign_ins_on_host(
         &self,
@@ -87,22 +111,29 @@ impl LocksService {
         if others.is_empty() {
             return Ok(0);
         }
-        let Some(address) = self.address_of(&agent).await else {
+        let addresses = self.addresses_of(&agent).await;
+        if addresses.is_empty() {
             report_unknown_address(&agent, &others, effect);
             return Ok(0);
-        };
+        }
+        let count = others.len();
         others.retain(|one| {
-            one.address
-                .parse::<SocketAddr>()
-                .is_ok_and(|from| from.ip().to_canonical() == address.to_canonical())
+            one.ip_address()
+                .is_some_and(|from| addresses.contains(&from))
         });
+        if others.len() < count && call.responds_everywhere {
+            effect.remaining.push(remaining(
+                "Sign-ins from other addresses than the host's. One that was made on this host over another network, such as a VPN, could lift the lock. To see the addresses of sign-ins:".to_owned(),
+                &["signin", "list"],
+            ));
+        }
         if others.is_empty() {
             return Ok(0);
         }
         if !call.responds_everywhere {
-            effect.failures.push(format!(
-                "Sign-ins from the host's address {address} have not ended. Ask a responder of the whole cluster to lock the host too"
-            ));
+            effect.failures.push(
+                "Sign-ins from the host's address have not ended. Ask a responder of the whole cluster to lock the host too".to_owned(),
+            );
             return Ok(0);
         }
         add_hit(
@@ -135,12 +166,12 @@ impl LocksService {
 fn report_unknown_address(agent: &Agent, sign_ins: &[Arc<SignIn>], effect: &mut api::Effect) {
     match sign_ins.iter().any(|one| one.created_at <= expires_at(agent)) {
         true => effect.failures.push(
-            "No running server knows the host's address, so sign-ins from that host have not ended, and could lift the lock. \
+            "The cluster does not know the host's address, so sign-ins from that host have not ended, and could lift the lock. \
              `chancery signin list` shows the addresses of sign-ins; end those from the host with `chancery signin end`"
                 .to_owned(),
         ),
         false => effect.remaining.push(remaining(
-            "Sign-ins that people have made on this host since its agent's SVID expired, because no running server knows its address. To see the addresses of sign-ins:".to_owned(),
+            "Sign-ins that people have made on this host since its agent's SVID expired, because the cluster does not know its address. To see the addresses of sign-ins:".to_owned(),
             &["signin", "list"],
         )),
     }

@@ -321,6 +321,7 @@ impl Agent for AgentService {
         let call = attest::CallInfo {
             actor: actor(&request)?,
             address: caller.and_then(Caller::address),
+            member: chancery_client::attest::Member::read(request.metadata()),
             deadline,
         };
         let responses = attest::start(self.clone(), call, request.into_inner());

@@ -13,7 +13,7 @@ use chancery_client::proxy::Proxy;
 use chancery_client::servers::Servers;
 use chancery_client::tls::{ClientIdentity, Credential as _};
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, eventually};
+use chancery_tests::cluster::{Cluster, eventually, text};
 use chancery_tests::conditions::find;
 use chancery_tests::host::Host;
 use chancery_tests::tls::connect_admin;
@@ -158,6 +158,40 @@ async fn contact_agent_ended_has_stopped_only_after_sigterm() -> anyhow::Result<
     contact(true).await?;
     host.kill()?;
     ensure!(!contact(false).await?.has_stopped);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn host_list_after_a_restart_finds_offline_hosts_by_their_last_address() -> anyhow::Result<()>
+{
+    let mut cluster = start(1)?;
+    let node = cluster.nodes()[0].clone();
+    join(&cluster, "/resting").await?;
+    let moved = Agent {
+        source: Some([127, 0, 0, 2].into()),
+        ..join(&cluster, "/moved").await?
+    };
+    moved.post_status(moved.connect(&node.api).await?).await?;
+    eventually("the record of the new address", LIMIT, || async {
+        let is_record = |series: &str| {
+            series.starts_with("chancery_proposals_total")
+                && series.contains("activate_agents")
+                && series.contains("applied")
+        };
+        Ok((node.metric(is_record)? > 0.0).then_some(()))
+    })
+    .await?;
+    cluster.restart(&node.id, &[])?;
+    for (address, found, other) in [
+        ("127.0.0.1", "resting", "moved"),
+        ("127.0.0.2", "moved", "resting"),
+    ] {
+        let listed = text(&cluster.cli(&node, &["host", "list", address])?);
+        ensure!(
+            listed.contains(found) && !listed.contains(other),
+            "{listed}"
+        );
+    }
     Ok(())
 }
 

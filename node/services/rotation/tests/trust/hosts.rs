@@ -164,7 +164,11 @@ impl Host {
             };
             site.write(Command::RenewAgent(renew)).unwrap();
             site.write(Command::ActivateAgents(ActivateAgents {
-                activations: vec![Activation { path, serial }],
+                activations: vec![Activation {
+                    address: String::new(),
+                    path,
+                    serial,
+                }],
             }))
             .unwrap();
             self.signed

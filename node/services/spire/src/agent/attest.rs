@@ -18,7 +18,7 @@ use chancery_api::spire::api::types;
 use chancery_attest::join_token::{self, JoinToken};
 use chancery_attest::origin::report_refusal;
 use chancery_attest::{Attestation, Challenger, Node, PAYLOAD_BYTES_MAX, RESPONSE_BYTES_MAX};
-use chancery_client::attest::last_svid;
+use chancery_client::attest::{Member, last_svid};
 use chancery_client::locks::of_locked_host;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::time::ClockError;
@@ -28,8 +28,8 @@ use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::signing::Holder;
 use chancery_raft_store::apply::{hidden_token, is_hidden_token};
 use chancery_raft_store::command::{AttestAgent, Command, Outcome, ReturnProof};
-use chancery_raft_store::model::{AuthorityKind, LockKind, OriginKind};
-use chancery_raft_store::{Actor, Refusal};
+use chancery_raft_store::model::{AuthorityKind, Child, DownstreamMember, LockKind, OriginKind};
+use chancery_raft_store::{Actor, Directory, Refusal};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use tokio::sync::mpsc;
@@ -61,6 +61,8 @@ pub(super) struct CallInfo {
     pub(super) actor: Actor,
     /// Address of the agent.
     pub(super) address: Option<SocketAddr>,
+    /// Set if the caller says that it is a node of a downstream cluster.
+    pub(super) member: Option<Member>,
     /// When the agent stops waiting.
     pub(super) deadline: CallDeadline,
 }
@@ -296,7 +298,20 @@ async fn sign(
     let svid = queue.run(Class::Attestation, call.deadline, svid).await??;
     // Verifying the CSR costs more than signing the SVID, and only the repeat of a join token needs it.
     let is_key_unproven = attestation.token.is_some();
+    // Members of the last release would not record the address and the member.
+    let upgraded_call = service
+        .state
+        .local()
+        .cluster()
+        .is_upgraded()
+        .then_some(call);
     let command = AttestAgent {
+        address: upgraded_call
+            .and_then(|call| call.address)
+            .map(|address| address.ip().to_canonical().to_string())
+            .unwrap_or_default(),
+        member: upgraded_call
+            .and_then(|call| member_record(&service.state.local(), path, call.member.as_ref()?)),
         key_sha256: match is_key_unproven {
             true => returns::key_of(&csr),
             false => Vec::new(),
@@ -353,6 +368,25 @@ async fn sign(
             hint: String::new(),
         }),
         reattestable: attestation.can_reattest,
+    })
+}
+
+/// `None` unless the agent with this path has a downstream entry.
+fn member_record(
+    directory: &Directory,
+    path: &str,
+    member: &Member,
+) -> Option<Box<DownstreamMember>> {
+    let entry = directory
+        .entries_of_parent_after(path, 0)
+        .find(|entry| entry.downstream)?;
+    (member.cluster_id.len() <= Child::TEXT_BYTES_MAX).then(|| {
+        Box::new(DownstreamMember {
+            cluster_id: member.cluster_id.clone(),
+            node_id: member.node_id,
+            entry_id: entry.id.to_string(),
+            ..DownstreamMember::default()
+        })
     })
 }
 

@@ -142,8 +142,11 @@ mod tests {
             agent_version: "1.2.3".into(),
             origin: None,
             downstream_keys: Vec::new(),
+            name_from_administrator: None,
+            earlier_addresses: Vec::new(),
             lasting_key: Vec::new(),
             presence: 0,
+            address: String::new(),
             machine: Vec::new(),
         }
     }

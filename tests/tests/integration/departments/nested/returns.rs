@@ -78,7 +78,7 @@ async fn return_after_outage_of_the_root_needs_no_token() -> anyhow::Result<()> 
     let mut root = root("10s", RETURNS)?;
     let shop = department(&root, "shop", "", 1).await?;
     let (running, mut off) = (host(&root, "@/a").await?, host(&root, "@/b").await?);
-    until(&root, CHANGES, "note_downstream_member").await?;
+    until(&root, CHANGES, r#""member":{"#).await?;
     off.kill()?;
     root.signal("1", 9)?;
     let expired_at = environment::now() + 11;
@@ -126,7 +126,7 @@ async fn return_after_restore_waits_for_an_administrator() -> anyhow::Result<()>
     until(
         &root,
         &format!(
-            "backup restore -config {} -file {}",
+            "backup restore -config {} -file {} -acceptIncompleteLog",
             node.config.display(),
             file.display()
         ),

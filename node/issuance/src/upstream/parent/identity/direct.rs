@@ -430,7 +430,12 @@ impl Direct {
                 token = enrolment.join_token(self.token_number % enrolment.nodes);
                 // All its tokens get the same key, because a restart begins with the first one.
                 secret = Some(Zeroizing::new(enrolment.token));
-                attest::Proof::JoinToken(&token)
+                let local = (self.local_cluster)();
+                let member = attest::Member {
+                    cluster_id: local.member_of,
+                    node_id: local.node_id,
+                };
+                attest::Proof::MemberToken(&token, member)
             }
             Proof::X509Pop {
                 private_key,
