@@ -39,6 +39,14 @@ pub(crate) fn replace(dir: &Path, mode: u32, files: &[File]) -> anyhow::Result<(
         .with_context(failed)
 }
 
+/// Whether `dir/current` exists, and is anything but a link to a generation.
+pub(crate) fn has_foreign_current(dir: &Path) -> bool {
+    match std::fs::read_link(dir.join(CURRENT)) {
+        Ok(target) => !target.to_string_lossy().starts_with(GENERATION),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    }
+}
+
 /// Removes all generations and the link, and nothing else.
 pub(crate) fn clear(dir: &Path) -> io::Result<()> {
     remove(dir, &[])

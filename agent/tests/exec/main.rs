@@ -505,6 +505,57 @@ async fn exec_with_other_identities_keeps_the_one_that_it_started_with() -> anyh
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exec_write_to_the_files_of_another_identity_fails_while_its_exec_runs()
+-> anyhow::Result<()> {
+    let mut host = Host::new()?;
+    let pairs = host.api.renew_all(&["web", "db"])?;
+    let exec = |name: &str| {
+        let mut exec = Command::new(env!("CARGO_BIN_EXE_chancery-agent"));
+        exec.args(["exec", "-spiffeID", &format!("spiffe://example.org/{name}")])
+            .arg("-socketPath")
+            .arg(host.dir.path().join("api.sock"))
+            .arg("-write")
+            .arg(host.files());
+        exec
+    };
+    let key = || std::fs::read_to_string(host.files().join("svid.key"));
+    // The command ends with its input, also after `exec` is killed.
+    let mut process = exec("web")
+        .args(["--", "sh", "-c", "echo ready; read -r line"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let mut web = Running {
+        stdout: Lines::of(process.stdout.take().context("its output")?),
+        stderr: Lines::of(std::io::empty()),
+        process,
+    };
+    web.prints("ready")?;
+
+    for flags in [&["-once"][..], &["--", "true"]] {
+        let output = exec("db").args(flags).output()?;
+        let text = output_text(&output);
+        ensure!(!output.status.success(), "{text}");
+        ensure!(text.contains("for spiffe://example.org/web"), "{text}");
+        ensure!(key()? == pairs[0].1);
+    }
+    // The same identity may share the files, and another one the folder and the bundle.
+    ensure!(exec("web").arg("-once").status()?.success());
+    let own_names = ["-once", "-certFile", "db.pem", "-keyFile", "db.key"];
+    ensure!(exec("db").args(own_names).status()?.success());
+
+    web.process.kill()?;
+    web.process.wait()?;
+    ensure!(exec("db").arg("-once").status()?.success());
+    ensure!(key()? == pairs[1].1);
+    ensure!(
+        std::fs::read_dir(host.files())?.count() == 5,
+        "a claim is left"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exec_while_its_log_blocks_renews() -> anyhow::Result<()> {
     let mut host = Host::new()?;
     host.api.renew()?;

@@ -5,10 +5,11 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use chancery_base::OpenFolder;
 use rustix::fs::{FlockOperation, flock};
 
+use super::claim::{Claim, Conflict, Credentials};
 use crate::files::{self, File};
 use crate::folders;
 use crate::generations::{self, CURRENT, clear};
@@ -19,6 +20,7 @@ pub(super) enum SvidFolder {
     Shared {
         path: PathBuf,
         written: Vec<File>,
+        claim: Option<Claim>,
     },
 }
 
@@ -34,6 +36,7 @@ impl SvidFolder {
         Ok(Self::Shared {
             path: std::path::absolute(dir)?,
             written: Vec::new(),
+            claim: None,
         })
     }
 
@@ -48,24 +51,56 @@ impl SvidFolder {
     /// Replaces the files.
     ///
     /// # Errors
-    /// They cannot be written. The old files stay.
-    pub(super) fn replace(&mut self, files: Vec<File>) -> anyhow::Result<()> {
+    /// They cannot be written, or another process writes one of `own` for another identity. The old
+    /// files stay.
+    pub(super) fn replace(&mut self, files: Vec<File>, own: &Credentials) -> anyhow::Result<()> {
         match self {
             Self::Private(folder) => folder.replace(&files),
-            Self::Shared { path, written } => {
+            Self::Shared {
+                path,
+                written,
+                claim,
+            } => {
                 // Another program may have removed the folder.
                 let folder = files::create_shared_folder(path)?;
+                let mut unclaimed = None;
+                if !claim.as_ref().is_some_and(|c| c.is_in(folder.path())) {
+                    match claim_files(path, own)? {
+                        Ok(new) => *claim = Some(new),
+                        Err(error) => unclaimed = Some(error),
+                    }
+                }
                 let is_current = |file: &File| {
                     let found = folder.path().join(&file.name).symlink_metadata();
                     written.contains(file) && found.is_ok_and(|found| found.is_file())
                 };
                 files::replace_all(folder.path(), files.iter().filter(|file| !is_current(file)))
                     .with_context(|| path.display().to_string())?;
+                // Some file systems have no locks. The program still needs its files.
+                if let Some(error) = unclaimed.filter(|_| written.is_empty()) {
+                    super::log(&format!(
+                        "cannot check whether another exec writes to {}: {error}",
+                        path.display()
+                    ));
+                }
                 *written = files;
                 Ok(())
             }
         }
     }
+}
+
+/// Fails if another process has one of the files. The inner error means that this cannot be known.
+fn claim_files(dir: &Path, own: &Credentials) -> anyhow::Result<io::Result<Claim>> {
+    let checked = Claim::publish(dir, own).and_then(|claim| Ok((claim.find_conflict(own)?, claim)));
+    if let Ok((Some(Conflict { name, spiffe_id }), _)) = &checked {
+        bail!(
+            "another chancery-agent exec writes {} for {spiffe_id}; give {} another folder with -write, or stop that process",
+            dir.join(name).display(),
+            own.spiffe_id
+        );
+    }
+    Ok(checked.map(|(_, claim)| claim))
 }
 
 /// A private folder. Its files are removed when this value is dropped.
@@ -82,7 +117,8 @@ impl PrivateFolder {
     /// Opens `dir` and creates it if it is missing. Without `dir`, creates a temporary folder.
     ///
     /// # Errors
-    /// Other users have access, another process uses the folder, or `current` is not a link.
+    /// Other users have access, another process uses the folder, or `current` is not a link to
+    /// a generation.
     fn open(dir: Option<&Path>) -> anyhow::Result<Self> {
         let (path, is_new) = match dir {
             Some(dir) => {
@@ -124,7 +160,7 @@ impl PrivateFolder {
             .with_context(|| format!("{shown} is used by another process"))?;
         let link = path.join(CURRENT);
         ensure!(
-            link.is_symlink() || !link.exists(),
+            !generations::has_foreign_current(folder.path()),
             "{} already exists; use another folder",
             link.display()
         );
@@ -232,6 +268,9 @@ mod tests {
         std::fs::write(path.join(CURRENT), "mine").expect("writes");
         assert!(refused(&path).contains("current already exists"));
         std::fs::rename(path.join(CURRENT), path.join("other")).expect("renames");
+        std::os::unix::fs::symlink("other", path.join(CURRENT)).expect("links");
+        assert!(refused(&path).contains("current already exists"));
+        std::fs::remove_file(path.join(CURRENT)).expect("the link is still there");
         let folder = PrivateFolder::open(Some(&path)).expect("opens");
         folder.replace(&files("a")).expect("writes");
         drop(folder);

@@ -158,6 +158,14 @@ impl Formats {
         )
     }
 
+    /// The names of the files that differ between identities.
+    pub(super) fn names_of_credentials(&self) -> Vec<String> {
+        let is_bundle =
+            |variable| matches!(variable, "SVID_BUNDLE" | "SVID_JWKS" | "SVID_JWT_BUNDLE");
+        let own = self.names().filter(|(variable, _)| !is_bundle(*variable));
+        own.map(|(_, name)| name.clone()).collect()
+    }
+
     pub(super) fn variables(&self, folder: &Path) -> Variables {
         let paths = self
             .names()

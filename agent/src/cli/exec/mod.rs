@@ -10,13 +10,14 @@
 //! | `choice` | selects the identity, and keeps it |
 //! | `sources` | follows the Workload API and builds the files |
 //! | `platform`, `platform_token` | gets them from a server instead, for the token of a platform |
-//! | `folder` | writes them |
+//! | `folder`, `claim` | writes them, unless another process does so for another identity |
 //! | `child`, `descendants`, `signals`, `hangup`, `init` | runs the command |
 //! | `reload` | notifies other programs |
 //! | `health` | the health endpoint |
 
 mod child;
 mod choice;
+mod claim;
 mod descendants;
 mod folder;
 mod formats;
@@ -48,6 +49,7 @@ use super::api::duration;
 use crate::cli::socket;
 use child::{Child, Exit};
 use choice::Choice;
+use claim::Credentials;
 use folder::SvidFolder;
 use formats::Formats;
 use health::{Health, HealthFlags};
@@ -160,6 +162,7 @@ impl Exec {
             None => SvidFolder::private(self.dir.as_deref())?,
         };
         let variables = formats.variables(&folder.path_of_files());
+        let names = formats.names_of_credentials();
         let choice = Choice::new(self.spiffe_id.clone(), self.hint.clone());
         let platform = self.platform.source(&choice, &formats)?;
         let timeout = self.timeout.or(platform.as_ref().map(|_| PLATFORM_TIMEOUT));
@@ -178,7 +181,11 @@ impl Exec {
             }
             signal = signals.next() => return Ok(signals::exit_code(signal.as_raw())),
         }
-        folder.replace(sources.files())?;
+        let credentials = Credentials {
+            spiffe_id: choice.spiffe_id().unwrap_or_default().to_owned(),
+            names,
+        };
+        folder.replace(sources.files(), &credentials)?;
         health.written(sources.expires_at());
         if self.once {
             return Ok(ExitCode::SUCCESS);
@@ -186,6 +193,7 @@ impl Exec {
         let renewals = Renewals {
             sources,
             folder,
+            credentials,
             health,
             is_renewing: true,
             is_unwritten: false,
@@ -269,6 +277,7 @@ impl Exec {
 struct Renewals {
     sources: Sources,
     folder: SvidFolder,
+    credentials: Credentials,
     health: Health,
     is_renewing: bool,
     /// The last write failed.
@@ -290,7 +299,7 @@ impl Renewals {
                 () = tokio::time::sleep(WRITE_RETRY_PAUSE), if self.is_unwritten => {}
                 else => std::future::pending().await,
             }
-            let written = self.folder.replace(self.sources.files());
+            let written = self.folder.replace(self.sources.files(), &self.credentials);
             self.is_unwritten = written.is_err();
             match written {
                 Ok(()) => return self.health.written(self.sources.expires_at()),
