@@ -123,6 +123,33 @@ fn export_then_adopt_changes_no_object() -> anyhow::Result<()> {
 }
 
 #[test]
+fn export_lists_entries_in_the_order_of_identities() -> anyhow::Result<()> {
+    let cluster = start(1, "")?;
+    let apply = |entries: &[(&str, &str)]| {
+        let entry = |(name, id): &(&str, &str)| {
+            format!(
+                "  - {{name: {name}, spiffe_id: /{id}, parent_id: /host, selectors: ['unix:uid:1']}}\n"
+            )
+        };
+        let text = format!(
+            "set: s\nentries:\n{}",
+            Vec::from_iter(entries.iter().map(entry)).concat()
+        );
+        cluster.ok(&format!("apply {} -prune -yes", file(&cluster, &text)?))
+    };
+    apply(&[("zeta", "first"), ("alpha", "second"), ("mid", "third")])?;
+    // A renamed entry keeps its position, although it is the newest.
+    apply(&[("omega", "first"), ("alpha", "second"), ("mid", "third")])?;
+
+    let exported = cluster.ok("export")?;
+    let names = exported
+        .lines()
+        .filter_map(|line| line.strip_prefix("  - name: "));
+    ensure!(names.eq(["omega", "alpha", "mid"]), "{exported}");
+    Ok(())
+}
+
+#[test]
 fn apply_of_several_commands_can_be_repeated() -> anyhow::Result<()> {
     let cluster = start(1, "")?;
     let entries = |count: usize| {
