@@ -134,7 +134,9 @@ class Connection(asyncio.Protocol):
             for event in self._h2.receive_data(data):
                 self._handle(event)
         except h2.exceptions.H2Error as error:
-            self._fail(f"HTTP/2 error with {self._name}: {error!r}")
+            # A server that stops sends GOAWAY and then PING, which `h2` refuses.
+            is_goodbye = "RECV_PING in state ConnectionState.CLOSED" in str(error)
+            self._fail(f"{self._name} closed the connection" if is_goodbye else f"HTTP/2 error with {self._name}: {error!r}")
         self._flush()
 
     def _handle(self, event: h2.events.Event) -> None:

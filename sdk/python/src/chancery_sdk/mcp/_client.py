@@ -16,6 +16,9 @@ from ..errors import ChanceryError, ConfigurationError
 _UNAVAILABLE = "temporarily_unavailable"
 _MAX_ERROR_BYTES = 4096
 _PAUSE_SECONDS = 1.0
+_PAUSE_GROWTH = 1.4
+# httpx counts each repeated request as a redirect, and allows 20.
+_MAX_PAUSES = 18
 
 
 class AgentAuthError(OAuthError, ChanceryError):
@@ -50,7 +53,7 @@ class AgentAuth(httpx2.Auth):
             yield request
             return
         deadline, may_replace_token = time.monotonic() + self._retry_seconds, True
-        token = await self._token()
+        token, pauses = await self._token(), 0
         while True:
             request.headers["Authorization"] = f"Bearer {token}"
             can_repeat = isinstance(request.stream, httpx2.ByteStream)
@@ -66,9 +69,11 @@ class AgentAuth(httpx2.Auth):
                 if token != refused and can_repeat:
                     continue
             elif reason := await _why_unverified(response):
-                if not can_repeat or time.monotonic() + _PAUSE_SECONDS > deadline:
+                if not can_repeat or pauses == _MAX_PAUSES or time.monotonic() + _PAUSE_SECONDS > deadline:
                     raise AgentAuthError(f"{self._resource} answered 503 {_UNAVAILABLE}: {reason}", error_code=_UNAVAILABLE, description=reason)
-                await asyncio.sleep(_PAUSE_SECONDS * random.uniform(0.5, 1))
+                pause = _PAUSE_SECONDS * _PAUSE_GROWTH**pauses * random.uniform(0.5, 1)
+                await asyncio.sleep(min(pause, deadline - time.monotonic()))
+                pauses += 1
                 token = await self._token()
                 continue
             break
