@@ -22,7 +22,7 @@ SOURCES = ["chancery/lock/v1/lock.proto", "chancery/swarm/v1/swarm.proto", "chan
 # With all types of their fields.
 MESSAGES = [
     *("MintRequest", "MintResponse", "RenewRequest", "RevokeRequest", "RevokeResponse"),
-    *("ExtendRequest", "GetSwarmRequest", "Template"),
+    *("ExtendRequest", "GetSwarmRequest", "Template", "ListIdentitiesRequest", "ListIdentitiesResponse"),
     *("JWTSVIDRequest", "JWTSVIDResponse", "JWTBundlesRequest", "JWTBundlesResponse"),
     *("WatchRevocationsRequest", "WatchRevocationsResponse", "WatchLocksRequest", "WatchLocksResponse"),
     *("X509SVIDRequest", "X509SVIDResponse", "WITBundlesRequest", "WITBundlesResponse"),

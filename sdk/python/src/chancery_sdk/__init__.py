@@ -22,6 +22,7 @@ from .errors import (
     RevokedError,
     UnauthenticatedError,
     UnavailableError,
+    UnknownAgentError,
     UnsupportedError,
     VerificationError,
 )
@@ -57,6 +58,7 @@ __all__ = [
     "RevokedError",
     "UnauthenticatedError",
     "UnavailableError",
+    "UnknownAgentError",
     "UnsupportedError",
     "VerificationError",
     "WitVerifier",

@@ -154,6 +154,28 @@ class Template(_message.Message):
     users: Users
     def __init__(self, name: _Optional[str] = ..., prefix: _Optional[str] = ..., minters: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[_Union[Kind, str]]] = ..., ttl: _Optional[int] = ..., lifetime: _Optional[int] = ..., max_live: _Optional[int] = ..., rate: _Optional[int] = ..., depth: _Optional[int] = ..., audiences: _Optional[_Iterable[str]] = ..., resources: _Optional[_Iterable[str]] = ..., scopes: _Optional[_Iterable[str]] = ..., require_bound_proofs: _Optional[bool] = ..., users: _Optional[_Union[Users, _Mapping]] = ...) -> None: ...
 
+class ListIdentitiesRequest(_message.Message):
+    __slots__ = ("swarm", "task", "page_token", "page_size")
+    SWARM_FIELD_NUMBER: _ClassVar[int]
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    swarm: str
+    task: str
+    page_token: str
+    page_size: int
+    def __init__(self, swarm: _Optional[str] = ..., task: _Optional[str] = ..., page_token: _Optional[str] = ..., page_size: _Optional[int] = ...) -> None: ...
+
+class ListIdentitiesResponse(_message.Message):
+    __slots__ = ("identities", "next_page_token", "incomplete_nodes")
+    IDENTITIES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    INCOMPLETE_NODES_FIELD_NUMBER: _ClassVar[int]
+    identities: _containers.RepeatedCompositeFieldContainer[LiveIdentity]
+    next_page_token: str
+    incomplete_nodes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, identities: _Optional[_Iterable[_Union[LiveIdentity, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., incomplete_nodes: _Optional[_Iterable[int]] = ...) -> None: ...
+
 class JWTSVIDRequest(_message.Message):
     __slots__ = ("audience", "spiffe_id")
     AUDIENCE_FIELD_NUMBER: _ClassVar[int]
@@ -308,6 +330,24 @@ class Users(_message.Message):
     scopes: _containers.RepeatedScalarFieldContainer[str]
     claim: str
     def __init__(self, issuer: _Optional[str] = ..., audience: _Optional[str] = ..., scopes: _Optional[_Iterable[str]] = ..., claim: _Optional[str] = ...) -> None: ...
+
+class LiveIdentity(_message.Message):
+    __slots__ = ("spiffe_id", "minter", "node_id", "minted_at", "ends_at", "revoked", "user")
+    SPIFFE_ID_FIELD_NUMBER: _ClassVar[int]
+    MINTER_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    MINTED_AT_FIELD_NUMBER: _ClassVar[int]
+    ENDS_AT_FIELD_NUMBER: _ClassVar[int]
+    REVOKED_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    spiffe_id: str
+    minter: str
+    node_id: int
+    minted_at: int
+    ends_at: int
+    revoked: bool
+    user: str
+    def __init__(self, spiffe_id: _Optional[str] = ..., minter: _Optional[str] = ..., node_id: _Optional[int] = ..., minted_at: _Optional[int] = ..., ends_at: _Optional[int] = ..., revoked: _Optional[bool] = ..., user: _Optional[str] = ...) -> None: ...
 
 class JWTSVID(_message.Message):
     __slots__ = ("spiffe_id", "svid", "hint")

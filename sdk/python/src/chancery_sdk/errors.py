@@ -19,6 +19,10 @@ class ExpiredError(ChanceryError):
     """The credentials of an agent or a job have expired. `__cause__` is the error of the last renewal, if one failed."""
 
 
+class UnknownAgentError(ChanceryError):
+    """`Minter.revoke` has revoked a name that no live agent has, so it may have stopped nobody."""
+
+
 class CallError(ChanceryError):
     """A call to a node or to `chancery-agent` failed. `code` is the name of the gRPC status."""
 

@@ -8,7 +8,16 @@ import jwt
 import pytest
 from harness import dev_cluster, eventually
 
-from chancery_sdk import ConfigurationError, InvalidTokenError, JwtVerifier, Minter, PermissionDeniedError, UnavailableError, X509Source
+from chancery_sdk import (
+    ConfigurationError,
+    InvalidTokenError,
+    JwtVerifier,
+    Minter,
+    PermissionDeniedError,
+    UnavailableError,
+    UnknownAgentError,
+    X509Source,
+)
 
 pytestmark = pytest.mark.anyio
 ME, WEB = "spiffe://example.org/me", "spiffe://example.org/web"
@@ -62,3 +71,21 @@ async def test_extend_with_the_next_token_of_dev_moves_the_end(cluster):
         expiry = child.expires_at
         await eventually("a renewal", lambda: child.expires_at > expiry)
         assert child.ends_at == parent.ends_at
+
+
+async def test_revoke_mistyped_name_raises_after_it_has_revoked(cluster):
+    swarm = cluster.create_swarm("-resource", "https://tool.test/mcp", "-scope", "read")
+    async with Minter(swarm) as minter, Minter(swarm) as restarted:
+        [agent] = await minter.mint("report-1")
+        for target in ({"task": "report_1"}, {"agent": f"{agent.spiffe_id}/{agent.spiffe_id.rpartition('/')[2]}"}):
+            with pytest.raises(UnknownAgentError, match="stopped nobody"):
+                await minter.revoke(**target)
+        with pytest.raises(PermissionDeniedError, match="revoked"):
+            await minter.mint("report_1")
+        await minter.revoke(task="not-yet", unknown=True)
+        await restarted.revoke(agent=agent.spiffe_id)
+        await restarted.revoke(task="report-1")
+    async with Minter("hello") as minter:
+        await minter.mint("of-alice", user_token=Path(cluster.env["CHANCERY_USER_TOKEN_FILE"]).read_text())
+        with pytest.raises(UnknownAgentError, match="user 'Alice'"):
+            await minter.revoke(user="Alice")

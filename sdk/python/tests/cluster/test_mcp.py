@@ -154,7 +154,9 @@ async def test_revoke_user_refuses_the_agents_of_all_tasks(tool, minter, http, p
     agents = [*await minter.mint("one", user_token=bob), *await minter.mint("two", user_token=bob)]
     tokens = [await agent.access_token(tool.url) for agent in [*agents, *await agents[0].delegate()]]
     [bystander] = await minter.mint("one", user_token=carol)
-    await minter.revoke(user="bob")
+    # A minter that has restarted finds the user in the list of live agents.
+    async with Minter(tool.swarm) as restarted:
+        await restarted.revoke(user="bob")
     for token in tokens:
         await wait_for_status(http, tool, token, 401)
     await call(tool, bystander)

@@ -4,6 +4,7 @@ import asyncio
 from unittest.mock import AsyncMock
 
 import httpx2
+import jwt
 import pytest
 from harness import eventually
 
@@ -81,6 +82,9 @@ async def test_auth_503_is_repeated_only_if_the_token_could_not_be_verified(monk
     with pytest.raises(AgentAuthError, match="503 temporarily_unavailable: no agent") as refusal:
         await post([unverified], retry_seconds=0)
     assert refusal.value.error_code == "temporarily_unavailable"
+    monkeypatch.setattr(_client, "_PAUSE_SECONDS", 0)
+    with pytest.raises(AgentAuthError, match="503 temporarily_unavailable: no agent"):
+        await post([unverified] * 100, retry_seconds=600)
 
 
 def minted(ends_at, scopes):
@@ -100,6 +104,14 @@ async def test_extend_during_a_renewal_keeps_the_new_end_and_only_the_new_scopes
     assert (agent.ends_at, agent.scopes, await agent.access_token(RESOURCE)) == (2, ("read",), "of read")
     with pytest.raises(UnsupportedError):
         await minter.extend([agent], "d.e.f")
+
+
+async def test_extend_warns_only_if_the_lifetime_ends_before_the_token(minter, caplog):
+    minter._nodes.call = AsyncMock(side_effect=[minted(1, []), minted(2, []), minted(3, [])])
+    [agent] = await minter.mint("t", user_token="a.b.c", renew=False)
+    for expiry, warns in ((2, False), (4, True)):
+        await minter.extend(iter([agent]), jwt.encode({"exp": expiry}, None, "none"))
+        assert ("cannot be extended again" in caplog.text) == warns
 
 
 async def test_extend_resumes_a_renewal_that_had_ended_but_not_a_stopped_one(minter):
