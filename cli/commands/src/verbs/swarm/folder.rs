@@ -310,6 +310,11 @@ fn audience(token: &str) -> Option<String> {
     Some(claim.as_str().or(claim[0].as_str())?.to_owned())
 }
 
+/// When a token expires, in Unix seconds.
+pub(super) fn expiry(token: &str) -> Option<i64> {
+    claims(token)?["exp"].as_i64()
+}
+
 /// The claims of a token. Its signature is not verified.
 fn claims(token: &str) -> Option<Value> {
     let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;

@@ -36,8 +36,8 @@ pub(crate) struct Renew {
     /// Resource of the access token; by default its current one
     #[arg(long = "tokenResource", value_name = "URL")]
     token_resource: Option<String>,
-    /// File with a fresh access token of their user, which extends them; - reads standard input. They keep only the
-    /// scopes that it has too
+    /// File with a fresh access token of their user, which extends them; - reads standard input. It must have all
+    /// their scopes
     #[arg(long = "userTokenFile", value_name = "FILE")]
     user_token_file: Option<String>,
     #[command(flatten)]
@@ -83,6 +83,15 @@ impl Renew {
         }
         if !renewed.identities.is_empty() {
             renewed.print(user_token.map_or("Renewed", |_| "Extended"), session)?;
+        }
+        let expiry = user_token.and_then(folder::expiry);
+        let ends_earlier = |identity: &&Credentials| Some(identity.ends_at) < expiry;
+        if let limited @ 1.. = renewed.identities.iter().filter(ends_earlier).count() {
+            session.err(&format!(
+                "warning: {} will end before the user's token, and cannot be extended again; for longer tasks, raise -lifetime \
+                 of the swarm or of the mint\n",
+                pretty::identities(limited)
+            ))?;
         }
         match self.folders.len() - renewed.identities.len() {
             0 => Ok(()),
