@@ -98,7 +98,13 @@ pub fn why_rotation_waits(directory: &Directory) -> Option<String> {
     let servers = directory
         .stolen_servers_to_remove()
         .map(|agent| crate::host_names::host_name(directory, &Sight::default(), &agent.path));
+    let in_doubt: BTreeSet<_> = directory
+        .servers_to_confirm()
+        .map(|agent| crate::host_names::host_name(directory, &Sight::default(), &agent.path))
+        .collect();
     let waits = [
+        list(in_doubt.into_iter())
+            .map(|names| format!("you have locked or confirmed {names} with `chancery lock -server`")),
         list(members.map(u64::to_string)).map(|ids| format!("node {ids} has left the cluster")),
         list(servers).map(|names| {
             format!(

@@ -97,12 +97,47 @@ impl Directory {
         })
     }
 
+    /// The fellow members of stolen downstream servers that nobody here has confirmed or locked. Their own cluster could
+    /// give them its keys, so it must not get a CA certificate of the new root yet. A server may appear more than once.
+    pub fn servers_to_confirm(&self) -> impl Iterator<Item = &Arc<Agent>> {
+        let owed = self.rotations.owed.iter();
+        owed.flat_map(|owed| &owed.agent_paths)
+            .filter_map(|path| self.agent(path))
+            .filter_map(|stolen| Some((stolen, stolen.member.as_deref()?)))
+            .flat_map(move |(stolen, member)| {
+                let is_in_doubt = move |own: &DownstreamMember| {
+                    own.cluster_id == member.cluster_id && own.is_unconfirmed && !own.removed
+                };
+                self.fellow_servers(stolen).filter(move |other| {
+                    !other.is_banned() && other.member.as_deref().is_some_and(is_in_doubt)
+                })
+            })
+    }
+
+    /// If a rotation after a theft holds the member `called` back: the members on which a person can confirm it. A
+    /// member must not confirm itself or others while one of these exists.
+    pub fn members_that_confirm(&self, called: u64) -> Vec<u64> {
+        let rotations = &self.rotations;
+        if !self
+            .member(called)
+            .is_some_and(|member| rotations.holds_back(member))
+        {
+            return Vec::new();
+        }
+        self.members()
+            .filter(|member| !rotations.holds_back(member))
+            .map(|member| member.node_id)
+            .filter(|node_id| !rotations.stolen_nodes.contains(node_id))
+            .collect()
+    }
+
     /// The command of the rotation that stolen servers need, once they cannot get its keys.
     pub fn due_rotation(&self) -> Option<&BeginRotation> {
         let owed = self.rotations.owed.as_ref()?;
         let is_due = !owed.awaits_pin
             && owed.node_ids.iter().all(|id| self.member(*id).is_none())
-            && self.stolen_servers_to_remove().next().is_none();
+            && self.stolen_servers_to_remove().next().is_none()
+            && self.servers_to_confirm().next().is_none();
         is_due.then_some(&owed.begin)
     }
 

@@ -55,6 +55,13 @@ impl RotationApi for RotationService {
             (begin.actor, begin.force_after) = (Some(actor.clone()), asked.force_after_seconds);
             begin.pin_changed = asked.pin_changed;
             if begin.reason() == RotationReason::Compromised {
+                let me = begin.called_node;
+                if let Some(other) = directory.members_that_confirm(me).first() {
+                    return Err(Status::failed_precondition(format!(
+                        "nothing has changed. The thief may have added node {me}, which you have called, so it confirms no server. \
+                         Run the command on node {other}; if that is lost, remove it first"
+                    )));
+                }
                 let mut unconfirmed =
                     preview::unconfirmed_servers(&directory, time, &begin, &self.peer_address);
                 unconfirmed.retain(|server| !asked.confirmed_servers.contains(server));
@@ -298,7 +305,7 @@ fn refuse_unconfirmed(servers: &[api::Server]) -> Result<(), Status> {
     );
     Err(Status::failed_precondition(format!(
         "nothing has changed. The thief may have added or moved these servers, and they would receive the new keys: {}. \
-         Remove each that is not yours with `chancery cluster remove`, and confirm the others:{flags}",
+         Run `chancery lock -server` for each that is not yours, and confirm the others:{flags}",
         names.join(", ")
     )))
 }

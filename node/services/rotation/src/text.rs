@@ -252,7 +252,7 @@ fn of_server(
     };
     if directory.unconfirmed_members().any(|m| m.node_id == node) {
         return format!(
-            "node {node} ({}) gets no new keys, because the thief may have added or moved it; confirm it with `-confirmServer {node}`, or remove it",
+            "node {node} ({}) gets no new keys, because the thief may have added or moved it; confirm it with `-confirmServer {node}`, or run `chancery lock -server {node}`",
             member.peer_address
         );
     }

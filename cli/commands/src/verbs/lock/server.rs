@@ -72,7 +72,7 @@ pub(super) async fn run(
                 .map(|one| format!(" -confirmServer {}", shell_word(&one.name))),
         );
         left.push(format!(
-            "These servers keep running, but get no new key or CA, because the thief may have added them: {}. Run `lock -server` for \
+            "The thief may have added these servers, and they can still administer their cluster: {}. Run `lock -server` now for \
              each that is not yours, and repeat this command for the others with{flags}",
             names.join(", ")
         ));

@@ -62,12 +62,18 @@ impl Incident<'_> {
         let suspects = suspects(&service.state.local(), node_id, me, service);
         let unconfirmed = self.suspect(suspects);
         if self.may_administer {
-            let stolen_nodes = service.state.local().rotations().stolen_nodes.clone();
+            let rotations = service.state.local().rotations().clone();
+            let mut others = service.state.local().members_that_confirm(me);
+            others.retain(|other| *other != node_id);
+            self.response.failures.extend(others.first().map(|other| format!(
+                "The thief may have added node {me}, which you have called, so it confirms no server. Repeat the command on node {other}"
+            )));
             let is_confirmed = |member: &Member| {
                 let id = member.node_id;
                 id != node_id
-                    && !stolen_nodes.contains(&id)
+                    && !rotations.stolen_nodes.contains(&id)
                     && !unconfirmed.contains(&id.to_string())
+                    && (others.is_empty() || !rotations.holds_back(member))
             };
             let rotation = service.rotation(
                 self.call.actor,
