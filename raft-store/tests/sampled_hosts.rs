@@ -156,6 +156,20 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             }),
         ),
         (
+            "record-agent-with-name-from-administrator",
+            message(Agent {
+                name_from_administrator: Some("/n".into()),
+                ..Default::default()
+            }),
+        ),
+        (
+            "record-agent-with-earlier-addresses",
+            message(Agent {
+                earlier_addresses: vec!["::1".into()],
+                ..Default::default()
+            }),
+        ),
+        (
             "record-cluster-with-hsm-backup",
             message(Cluster {
                 hsm_backup_up_to: Some(3),

@@ -7,6 +7,7 @@
 //! node's storage is broken, and the node must stop.
 
 mod access;
+mod address;
 mod agent;
 mod authority;
 mod bundle;

@@ -1,5 +1,7 @@
 //! Sign-ins, roles, and the rights that they give.
 
+use std::net::{IpAddr, SocketAddr};
+
 use prost::{Enumeration, Message};
 
 /// A person or CI job that has signed in. The record stays until its token has expired, so that the
@@ -71,6 +73,12 @@ impl SignIn {
     /// Whether it is valid at this Unix second.
     pub fn is_valid(&self, now: i64) -> bool {
         !self.ended && now < self.expires_at
+    }
+
+    /// The IP address of the client, in canonical form.
+    pub fn ip_address(&self) -> Option<IpAddr> {
+        let address = self.address.parse::<SocketAddr>().ok()?;
+        Some(address.ip().to_canonical())
     }
 
     /// The subjects whose bindings apply to it.

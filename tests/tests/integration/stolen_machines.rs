@@ -8,6 +8,11 @@ fn lock_host_ends_credentials_of_deleted_entries_and_sign_ins() -> anyhow::Resul
 }
 
 #[test]
+fn lock_host_ends_sign_ins_from_its_earlier_address() -> anyhow::Result<()> {
+    run("stolen_machines.sh", "moved_host")
+}
+
+#[test]
 fn lock_server_removes_a_member_and_replaces_the_keys() -> anyhow::Result<()> {
     run("stolen_machines.sh", "member")
 }

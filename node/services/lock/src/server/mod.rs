@@ -61,7 +61,10 @@ impl LocksService {
             Ok(node_id) => incident.of_member(node_id).await?,
             Err(_) => incident.of_downstream_server().await?,
         };
-        if owes_rotation && !call.dry_run {
+        if owes_rotation && call.dry_run {
+            let steps = &mut incident.response.steps;
+            steps.push("Would replace all keys of this cluster.".to_owned());
+        } else if owes_rotation {
             incident.wait_for_rotation().await;
         }
         Ok(incident.response)
@@ -117,6 +120,19 @@ impl Incident<'_> {
     /// loopback are on this machine, so it only names them. A failure must not keep the server in its cluster.
     async fn lock_host_at(&mut self, address: IpAddr) {
         let hosts = self.service.hosts_at(address).await;
+        let mut former = self.service.hosts_formerly_at(address);
+        former.retain(|one| hosts.iter().all(|host| host.path != one.path));
+        let former = {
+            let directory = self.service.state.local();
+            list(
+                former
+                    .iter()
+                    .map(|host| host_name(&directory, &self.call.sight, &host.path)),
+            )
+        };
+        self.response.steps.extend(former.map(|names| {
+            format!("These hosts had the server's address {address} before they called from another, and are not locked: {names}. Lock each that ran on that machine.")
+        }));
         match &hosts[..] {
             [host] if !address.is_loopback() => {
                 match self.service.lock_host(self.call, &host.path).await {
@@ -178,11 +194,12 @@ impl Incident<'_> {
                     self.response.has_rotation = true;
                     return;
                 };
-                let needs_person = owed.awaits_pin
+                let needs_pin = owed.awaits_pin
                     && owed
                         .node_ids
                         .iter()
                         .all(|id| directory.member(*id).is_none());
+                let needs_person = needs_pin || directory.servers_to_confirm().next().is_some();
                 if needs_person || Instant::now() >= limit {
                     let why = why_rotation_waits(&directory);
                     self.response.failures.push(why.unwrap_or_else(|| {
