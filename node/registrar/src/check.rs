@@ -30,6 +30,8 @@ pub struct Report {
     pub spiffe_ids: BTreeSet<String>,
     /// One sentence for each step from the pod to its SVIDs.
     pub findings: Vec<String>,
+    /// The pod's Istio proxy cannot get a certificate, or is not ready.
+    pub is_proxy_failing: bool,
 }
 
 /// Checks one pod. If the Kubernetes cluster `has_mesh`, its nodes need no agents.

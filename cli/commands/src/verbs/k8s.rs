@@ -15,7 +15,7 @@ use crate::local_verb::{LocalVerb, RunLocal};
 /// The verbs of `k8s`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Explains which identities a pod has; fails if it has none
+    /// Explains which identities a pod has; fails if it has none, or if its Istio proxy does not work
     Check(Box<Check>),
     /// Checks a configuration, but not the files and devices that it names; the Helm chart runs it before an upgrade
     Validate(K8sValidate),
@@ -101,6 +101,11 @@ impl Check {
         if report.spiffe_ids.is_empty() {
             return Err(CliError::Message(format!(
                 "pod {namespace}/{name} has no identity"
+            )));
+        }
+        if report.is_proxy_failing {
+            return Err(CliError::Message(format!(
+                "the Istio proxy of pod {namespace}/{name} does not work"
             )));
         }
         Ok(())

@@ -102,6 +102,7 @@ impl Kubernetes for KubernetesService {
         Ok(freshness.mark(Response::new(api::CheckPodResponse {
             spiffe_ids: report.spiffe_ids.into_iter().collect(),
             findings: report.findings,
+            is_proxy_failing: report.is_proxy_failing,
         })))
     }
 }
