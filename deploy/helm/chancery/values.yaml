@@ -157,6 +157,8 @@ istio:
   enabled: false
   # istiod's namespace, which must exist.
   namespace: istio-system
+  # Istio's meshConfig.rootNamespace, which must exist. It gets the policy with the locks. Default: istiod's namespace.
+  rootNamespace: ""
   # The revisions of istiod besides the default one, such as [canary].
   revisions: []
   # Istio's value global.multiCluster.clusterName.
@@ -167,7 +169,7 @@ istio:
   createRules: true
   # The longest lifetime of a proxy's certificate. A new root waits this long before it signs.
   maxTTL: 1h
-  # Writes the ConfigMaps istio-ca-root-cert and the Secret istiod-tls. Set it to false while istiod's own CA runs.
+  # Writes the ConfigMaps istio-ca-root-cert, the Secret istiod-tls and the policy with the locks. Set it to false while istiod's own CA runs.
   publish: true
   # A label selector for the namespaces that get that ConfigMap, such as istio-injection=enabled. Default: all.
   namespaceSelector: ""
@@ -311,7 +313,7 @@ recovery:
   newKeySecret: ""
   # Continues although the cluster with this ID still runs elsewhere, because a thief has it.
   stolenCluster: ""
-  # Continues although later events cannot be read or verified, as in a store that the pods may only write to.
+  # Continues although later events are missing or cannot be verified, as with a backup file on a new volume.
   acceptIncompleteLog: false
   # Continues without a key for a root that workloads trust.
   acceptNewRoots: false

@@ -77,7 +77,7 @@ impl IstioCa {
         })
     }
 
-    /// Writes the roots and istiod's certificate to the meshes, until the future is dropped. Only the leader calls it.
+    /// Writes the roots, istiod's certificate and the locks to the meshes, until the future is dropped. Only the leader calls it.
     pub async fn publish(self: Arc<Self>) {
         let published = self.meshes.iter().filter(|mesh| mesh.settings.publish);
         let tasks = Vec::from_iter(published.map(|mesh| self.publish_to(mesh)));

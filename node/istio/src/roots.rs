@@ -75,6 +75,7 @@ impl IstioCa {
             (publisher.config_maps).follow(format!("ConfigMaps of {name}"), config_maps),
             publisher.keep_config_maps(),
             publisher.keep_secret(),
+            publisher.keep_policies(),
         );
     }
 }

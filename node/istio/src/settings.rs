@@ -34,8 +34,9 @@ const CLUSTER_KEYS: &[Key] = &[
     key("node_proxies", NAMES, Absent("none"), "Service accounts of ztunnel, each as `NAMESPACE:NAME`. Their pods get the identities of all pods on their node."),
     key("istiod_namespace", NAME, Absent("`\"istio-system\"`"), "Namespace of istiod, and of the Secret `istiod-tls`."),
     key("istiod_dns_names", NAMES, Absent("`istiod.NAMESPACE.svc`"), "DNS names in istiod's certificate."),
+    key("root_namespace", NAME, Absent("`istiod_namespace`"), "Istio's `meshConfig.rootNamespace`, which gets the policy with the [locks](guides/kubernetes/istio.md#locks)."),
     key("namespace_selector", Kind::Text { bytes_max: 2_048 }, Absent("all namespaces"), "Label selector, as for `kubectl`, of the namespaces that get the ConfigMap `istio-ca-root-cert`. That of istiod always gets it."),
-    key("publish", Kind::Bool, Absent("`true`"), "The leader writes these ConfigMaps and the Secret."),
+    key("publish", Kind::Bool, Absent("`true`"), "The leader writes these ConfigMaps, the Secret and the policy."),
 ];
 
 /// The meshes of this cluster.
@@ -57,7 +58,7 @@ pub struct Settings {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterSettings {
     /// Name of its registrar.
-    pub(crate) name: String,
+    pub name: String,
     pub(crate) kubeconfig: Option<PathBuf>,
     pub(crate) cluster_id: String,
     pub(crate) audience: String,
@@ -65,6 +66,7 @@ pub struct ClusterSettings {
     pub(crate) node_proxies: Vec<String>,
     pub(crate) istiod_namespace: String,
     pub(crate) istiod_dns_names: Vec<String>,
+    pub(crate) root_namespace: String,
     pub(crate) namespace_selector: Option<String>,
     pub(crate) publish: bool,
 }
@@ -78,6 +80,7 @@ struct RawCluster {
     node_proxies: Vec<String>,
     istiod_namespace: Option<String>,
     istiod_dns_names: Option<Vec<String>>,
+    root_namespace: Option<String>,
     namespace_selector: Option<String>,
     publish: Option<bool>,
 }
@@ -150,10 +153,16 @@ impl ClusterSettings {
         let istiod_namespace = raw
             .istiod_namespace
             .unwrap_or_else(|| "istio-system".into());
-        if !is_name(&istiod_namespace) {
-            return Err(format!(
-                "istiod_namespace: {istiod_namespace:?} is not the name of a namespace"
-            ));
+        let root_namespace = raw
+            .root_namespace
+            .unwrap_or_else(|| istiod_namespace.clone());
+        for (key, name) in [
+            ("istiod_namespace", &istiod_namespace),
+            ("root_namespace", &root_namespace),
+        ] {
+            if !is_name(name) {
+                return Err(format!("{key}: {name:?} is not the name of a namespace"));
+            }
         }
         let istiod_dns_names = raw
             .istiod_dns_names
@@ -171,6 +180,7 @@ impl ClusterSettings {
             node_proxies: raw.node_proxies,
             istiod_namespace,
             istiod_dns_names,
+            root_namespace,
             namespace_selector: raw.namespace_selector,
             publish: raw.publish.unwrap_or(true),
         })

@@ -273,9 +273,13 @@ impl Config {
         self.istio.as_ref().map_or(0, |istio| istio.max_ttl)
     }
 
-    /// Lifetimes and intervals that are too long for `issuance.ca_ttl`. A server starts with them.
+    /// Lifetimes and intervals that do not fit each other. A server starts with them.
     pub fn lifetime_warnings(&self) -> Vec<Problem> {
         let mut problems = lifetimes::check(&self.issuance);
+        if let Some(istio) = &self.istio {
+            let stale_limit = self.issuance.stale_issuance_limit;
+            problems.extend(lifetimes::check_stale_roots(stale_limit, istio.max_ttl));
+        }
         if let Some(endpoint) = &self.web.bundle {
             problems.extend(lifetimes::check_refresh_hint(
                 self.issuance.ca_ttl,

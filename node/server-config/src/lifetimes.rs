@@ -59,6 +59,18 @@ pub(super) fn check_proxies(ca_ttl: Duration, seconds: u32) -> Option<Problem> {
     (u64::from(seconds) > waits.as_secs()).then(|| Problem::new("istio.max_ttl", message))
 }
 
+/// Proxies renew at half of their certificates' lifetime, and a server that is cut off still gives them its old roots.
+pub(super) fn check_stale_roots(stale_limit: Duration, seconds: u32) -> Option<Problem> {
+    let max_ttl = Duration::from_secs(seconds.into());
+    let message = format!(
+        "is {}, less than twice issuance.stale_issuance_limit, so proxies that call a server without a quorum may lack a new \
+         root when it signs; set it to {} or more, or lower that limit",
+        format_duration(max_ttl),
+        format_duration(2 * stale_limit),
+    );
+    (max_ttl < 2 * stale_limit).then(|| Problem::new("istio.max_ttl", message))
+}
+
 /// The time between the preparation of a root and its activation.
 fn notice(ca_ttl: Duration) -> Duration {
     root_known_for(ca_ttl).saturating_sub((ca_ttl / DIVISOR).min(LEFT_MAX))

@@ -69,7 +69,7 @@ const TABLE: &[(&str, &str, Scope, Effect)] = &[
     ("istio", "address", Node, Restart),
     ("istio", "dns_names max_ttl clusters", Cluster, Restart),
     ("istio", "extra_roots_file", CaFile, Restart),
-    ("istio.clusters[]", "registrar cluster_id audience node_proxies istiod_namespace istiod_dns_names namespace_selector publish", Cluster, Restart),
+    ("istio.clusters[]", "registrar cluster_id audience node_proxies istiod_namespace istiod_dns_names root_namespace namespace_selector publish", Cluster, Restart),
     ("keys", "backend", Node, Restart),
     ("keys.disk", "directory passphrase_file previous_passphrase_file allow_unencrypted", Node, Restart),
     ("keys.pkcs11", "uri module token_label token_serial pin_file pin_credential login ignore_cka_local sessions deadline queue delete_expired_keys", Node, Restart),

@@ -160,6 +160,7 @@ impl Api {
             exchanged_prefix: super::attestors::exchanged_prefix(config),
             reports: parts.reports.clone(),
             swarms: parts.swarms.peers.clone(),
+            istio: istio.clone(),
             cluster_secret_sha256: parts.node.plan.secret_sha256(),
         };
         let admin = AdminServices {

@@ -21,6 +21,15 @@ pub(super) fn read_extra_roots(config: &Config) -> anyhow::Result<Vec<Vec<u8>>> 
     Ok(roots.unwrap_or_default())
 }
 
+/// Runs without `[istio]` too.
+pub(super) fn report_turned_off(parts: &Parts, tasks: &mut JoinSet<()>) {
+    let meshes = parts.config.istio.iter().flat_map(|istio| &istio.clusters);
+    let names = Vec::from_iter(meshes.map(|mesh| mesh.name.clone()));
+    let (consensus, state) = (parts.cluster.consensus.clone(), parts.cluster.state.clone());
+    let task = move || chancery_istio::report_turned_off(state.clone(), names.clone());
+    tasks.spawn(consensus.while_leader(task));
+}
+
 /// Serves the proxies until `stop`, if this server has the port.
 pub(super) fn serve_istio(
     parts: &Parts,

@@ -19,7 +19,7 @@ def install_chancery(values: Json) -> None:
 def remove_all() -> None:
     """Leaves an empty cluster. Pods with the CSI driver's volume must end before the driver does."""
     kubectl("delete deployment outside --ignore-not-found")
-    kubectl("delete namespace prod istio-ingress --ignore-not-found")
+    kubectl("delete namespace prod open istio-ingress --ignore-not-found")
     releases = {release["name"]: release["namespace"] for release in json.loads(run("helm", "list", "-A", "-o", "json"))}
     for name in ("istiod", "istio-base", "chancery"):
         if name in releases:

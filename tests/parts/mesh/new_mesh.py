@@ -33,7 +33,8 @@ ACCOUNT = "system:serviceaccount:chancery:chancery-server"
 
 def new_mesh() -> None:
     """Each server has its own root here, which is harder for proxies than the default. The mesh of move.py has shared keys."""
-    install_chancery({"agent.enabled": False, "istio.maxTTL": "90s", "server.config.issuance.authority_scope": "per-node"})
+    issuance = {"authority_scope": "per-node", "stale_issuance_limit": "30s"}
+    install_chancery({"agent.enabled": False, "istio.maxTTL": "90s", "server.config.issuance": issuance})
     save("mesh.yaml", "istiod.yaml", "policies.yaml")
     follow("-f mesh.yaml")
     follow("-f istiod.yaml")
@@ -55,6 +56,13 @@ def permissions() -> None:
     assert is_allowed("patch secret/istiod-tls -n istio-system") and is_allowed("patch configmap/istio-ca-root-cert -n prod")
     for action in ("create secret/istiod-tls", "get secret/istiod-tls", "patch secret/cacerts", "list secrets", "patch configmap/istio", "create configmaps", "list configmaps"):
         assert not is_allowed(f"{action} -n istio-system"), action
+    assert is_allowed("delete authorizationpolicy/chancery-locks -n istio-system")
+    for action in ("patch authorizationpolicy/web -n istio-system", "create authorizationpolicies -n istio-system", "patch authorizationpolicy/chancery-locks -n prod"):
+        assert not is_allowed(action), action
+
+
+def turning_off_refused() -> None:
+    assert "still uses this CA" in (error := failure(lambda: shell("set_chancery --set istio.enabled=false"))), error
 
 
 def new_namespace() -> None:

@@ -16,6 +16,7 @@ from ambient import (
     remove_ambient,
 )
 from cluster import Failed, kubectl
+from connections import locked_id, locked_node, open_connections, wrong_port
 from images import images
 from installation import remove_all
 from move import remove_old_ca, stock_mesh, switch_proxies, trust_both_roots, way_back
@@ -26,6 +27,7 @@ from new_mesh import (
     new_namespace,
     permissions,
     rotation,
+    turning_off_refused,
     volume_replaced_with_own_roots,
     volume_replaced_with_shared_keys,
 )
@@ -33,7 +35,8 @@ from page import UNUSED, block
 
 STEPS = [images, new_mesh, permissions, new_namespace, istiod_certificate_renewed, leader_killed]
 STEPS += [ambient_mode, many_pods, refused_tokens, refused_requests, refused_impersonation, refused_selectors, locks, remove_ambient]
-STEPS += [rotation, volume_replaced_with_own_roots]
+STEPS += [rotation, volume_replaced_with_own_roots, turning_off_refused]
+STEPS += [open_connections, wrong_port, locked_id, locked_node]
 STEPS += [remove_all, stock_mesh, trust_both_roots, switch_proxies, remove_old_ca, volume_replaced_with_shared_keys, way_back]
 STEPS += [remove_all, socket_mesh, socket_without_native_sidecar, socket_rotation]
 

@@ -34,13 +34,13 @@ def istio_object(kind: str, name: str, **spec: object) -> None:
     until(kind, lambda: run("kubectl", "apply", "-f", "-", stdin=json.dumps(manifest)))
 
 
-def deploy(namespace: str, name: str, *urls: str, annotations: Json | None = None) -> None:
-    """A Deployment, with a Service and a service account of the same name. It calls the URLs."""
+def deploy(namespace: str, name: str, *urls: str, annotations: Json | None = None, script: str = "") -> None:
+    """A Deployment, with a Service and a service account of the same name. It runs the script, and then calls the URLs."""
     LOGS.mkdir(exist_ok=True)
     container = {
         "name": "app",
         "image": "localhost/busybox:1",
-        "command": ["sh", "-c", APP, "app", *urls],
+        "command": ["sh", "-c", script + APP, "app", *urls],
         "volumeMounts": [{"name": "logs", "mountPath": "/logs"}],
         "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 2, "timeoutSeconds": 10},
         # A pod that stops must respond until its callers' proxies have dropped it.
@@ -50,7 +50,8 @@ def deploy(namespace: str, name: str, *urls: str, annotations: Json | None = Non
     labels = {"app": name}
     spec = {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}}
     apply("ServiceAccount", name, {"namespace": namespace})
-    apply("Service", name, {"namespace": namespace}, spec={"selector": labels, "ports": [{"name": "http", "port": 80, "targetPort": 8080}]})
+    ports = [{"name": "http", "port": 80, "targetPort": 8080}, {"name": "tcp", "port": 9000}]
+    apply("Service", name, {"namespace": namespace}, spec={"selector": labels, "ports": ports})
     apply("Deployment", name, {"namespace": namespace}, apiVersion="apps/v1", spec=spec)
     rolled_out(namespace)
 

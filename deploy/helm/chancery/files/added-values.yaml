@@ -141,6 +141,7 @@
     istio:
       enabled: false
       namespace: istio-system
+      rootNamespace: ''
       revisions: []
       clusterID: Kubernetes
       nodeProxies: []

@@ -254,6 +254,10 @@ workload_attestor:
 {{- if dig "kubernetes" "bundle_config_maps" nil $config | kindIs "slice" }}
 {{- printf $replaced "kubernetes.bundle_config_maps" "extraBundleConfigMaps" }}
 {{- end }}
+{{- $staleLimit := dig "issuance" "stale_issuance_limit" "10m" $config }}
+{{- if and .Values.istio.enabled (lt (include "chancery.seconds" .Values.istio.maxTTL | atoi) (include "chancery.seconds" $staleLimit | mul 2)) }}
+WARNING: istio.maxTTL is less than twice server.config.issuance.stale_issuance_limit ({{ $staleLimit }}), so proxies may lack a new root when it signs. Raise the first, or lower the second.
+{{- end }}
 {{- if and .Values.istio.enabled .Values.istio.extraRoots }}
 WARNING: the mesh still trusts the CA in istio.extraRoots. Remove that value when the mesh has moved.
 {{- end }}

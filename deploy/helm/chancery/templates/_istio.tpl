@@ -25,6 +25,9 @@ istio:
         {{- range $values.revisions }}
         - istiod-{{ . }}.{{ $values.namespace }}.svc
         {{- end }}
+      {{- with $values.rootNamespace }}
+      root_namespace: {{ quote . }}
+      {{- end }}
       {{- with $values.namespaceSelector }}
       namespace_selector: {{ quote . }}
       {{- end }}
@@ -70,5 +73,27 @@ istio:
 {{- fail "istio.extraRoots must be certificates in PEM, without a key; pass it with --set-file istio.extraRoots=FILE" }}
 {{- end }}
 {{- end }}
+{{- else if .Release.IsUpgrade }}
+{{- $service := printf "%s-istio" (include "chancery.fullname" .) }}
+{{- if lookup "v1" "Service" .Release.Namespace $service }}
+{{- $host := include "chancery.istioHost" . }}
+{{- range $pod := (lookup "v1" "Pod" "" "").items }}
+{{- if not (or .metadata.deletionTimestamp (has .status.phase (list "Succeeded" "Failed"))) }}
+{{- range concat .spec.containers (.spec.initContainers | default list) }}
+{{- range .env }}
+{{- if and (has .name (list "CA_ADDR" "CA_ADDRESS")) (hasPrefix $host (.value | default "" | trimPrefix "https://")) }}
+{{- fail (printf "istio.enabled=false would stop the mesh when its certificates expire: the pod %s/%s still uses this CA. Move the mesh back as docs/guides/kubernetes/istio.md says. To turn it off anyway, first run `kubectl -n %s delete service %s`" $pod.metadata.namespace $pod.metadata.name $.Release.Namespace $service) }}
 {{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The seconds of a duration such as 1h30m; 0 if it is invalid. */}}
+{{- define "chancery.seconds" -}}
+{{- $start := toDate "2006" "2000" }}
+{{- sub (dateModify (toString .) $start | unixEpoch | atoi) (unixEpoch $start | atoi) }}
 {{- end }}

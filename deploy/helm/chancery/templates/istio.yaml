@@ -18,7 +18,37 @@ kind: ClusterRoleBinding
 {{ $metadata }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ quote $name }}}
 subjects: [{{ toJson $subject }}]
+{{- $metadata = include "chancery.metadataWith" (list $server (dict "name" (print $name "-service"))) }}
+---
+# `chancery k8s check` compares the port that proxies call with that of the Service.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+{{ $metadata }}
+rules:
+  - {apiGroups: [""], resources: [services], resourceNames: [{{ include "chancery.fullname" . }}-istio], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+{{ $metadata }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ print $name "-service" | quote }}}
+subjects: [{{ toJson $subject }}]
 {{- if $values.publish }}
+{{- $metadata = include "chancery.metadataWith" (list $server (dict "name" (print $name "-locks") "namespace" ($values.rootNamespace | default $values.namespace))) }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+{{ $metadata }}
+rules:
+  - apiGroups: [security.istio.io]
+    resources: [authorizationpolicies]
+    resourceNames: [chancery-locks, chancery-locks-waypoints]
+    verbs: [get, create, patch, delete]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+{{ $metadata }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ print $name "-locks" | quote }}}
+subjects: [{{ toJson $subject }}]
 {{- $metadata = include "chancery.metadataWith" (list $server (dict "name" $name "namespace" $values.namespace)) }}
 ---
 # The leader writes istiod's certificate into it. The servers may not create it themselves, because they could then give it the
@@ -33,6 +63,8 @@ kind: Role
 {{ $metadata }}
 rules:
   - {apiGroups: [""], resources: [secrets], resourceNames: [istiod-tls], verbs: [patch]}
+  # It names the root namespace.
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [istio], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -38,6 +38,16 @@ fn parse_istio_makes_roots_wait_for_kubelets_and_proxies() {
 }
 
 #[test]
+fn lifetime_warnings_name_a_max_ttl_below_twice_the_stale_limit() {
+    for (max_ttl, count) in [("19m", 1), ("20m", 0)] {
+        let text = format!("{MESH}clusters = [{{registrar = 'a'}}]\nmax_ttl = '{max_ttl}'");
+        let mut warnings = parse(&with("", &text)).unwrap().lifetime_warnings();
+        warnings.retain(|one| one.message.contains("twice issuance.stale_issuance_limit"));
+        assert_eq!(warnings.len(), count, "{max_ttl}");
+    }
+}
+
+#[test]
 #[rustfmt::skip]
 fn parse_invalid_istio_keys_names_the_problem() {
     let one = "clusters = [{registrar = 'a'}]";
@@ -52,6 +62,7 @@ fn parse_invalid_istio_keys_names_the_problem() {
         (format!("[[kubernetes.registrars]]\nname = 'b'\n{MESH}clusters = [{{registrar = 'a'}}, {{registrar = 'b'}}]"), "cluster_id \"Kubernetes\" twice"),
         (format!("{MESH}clusters = [{{registrar = 'a', node_proxies = ['a/b']}}]"), "is not NAMESPACE:NAME"),
         (format!("{MESH}clusters = [{{registrar = 'a', istiod_namespace = 'a/b'}}]"), "istiod_namespace"),
+        (format!("{MESH}clusters = [{{registrar = 'a', root_namespace = 'a/b'}}]"), "root_namespace"),
         (
             MESH.replace("[istio]", "parent_id_template = 'spiffe://example.org/node'\n[istio]") + "clusters = [{registrar = 'a', node_proxies = ['a:b']}]",
             "default parent_id_template",

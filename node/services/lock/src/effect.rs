@@ -45,16 +45,6 @@ impl Planner<'_> {
         if self.workload_paths(command).next().is_some() {
             self.add_other_cas(effect);
         }
-        let is_of_svids = |lock: &Lock| lock.kind() != LockKind::Person;
-        if directory.meshes(self.now).next().is_some() && self.visible(command).any(is_of_svids) {
-            effect.remaining.push(remaining(
-                "Certificates in the Istio mesh, until they expire, and their open connections, without a limit: its proxies know neither locks \
-                 nor rekeys. Delete the pods of this ID or node with `kubectl delete pod`, which also ends their tokens; a rolling restart leaves \
-                 locked pods running. To stop a stolen certificate at once, deny its principal with an AuthorizationPolicy."
-                    .to_owned(),
-                &[],
-            ));
-        }
         effect.swarms = self.swarms(command);
     }
 

@@ -10,6 +10,7 @@
 //! | `swarm_users` | revokes the agents of swarms that act for a locked person |
 //! | `minted` | revokes the agents of swarms that a locked minter has minted |
 //! | `machine` | the sign-ins and hosts at the address of a stolen machine |
+//! | `mesh` | waits for the policy of Istio meshes, and reports what it does |
 //! | `people` | the guests that end with a lock, and people of the same name |
 //! | `server` | shuts out a stolen server |
 //! | `hits`, `similar` | what a lock applies to, and similar names if that is nothing |
@@ -37,6 +38,7 @@ mod hits;
 mod identities;
 mod lifetimes;
 mod machine;
+mod mesh;
 mod minted;
 mod origins;
 mod people;
@@ -63,6 +65,7 @@ use chancery_department::sight::Sight;
 use chancery_grpc_service::grpc_service;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_inspect::host_names::host_name;
+use chancery_istio::IstioCa;
 use chancery_raft_store::command::{LiftLocks, SetLocks};
 use chancery_raft_store::model::{Lock, LockKind, Right};
 use chancery_raft_store::{Actor, Command, Directory, Refusal};
@@ -105,6 +108,8 @@ pub struct LocksService {
     pub reports: chancery_inspect::Reports,
     /// Knows the live agents of swarms.
     pub swarms: chancery_swarm::Peers,
+    /// Knows the policies of Istio meshes.
+    pub istio: Option<Arc<IstioCa>>,
     /// Digest of this node's cluster secret; empty without one.
     pub cluster_secret_sha256: Vec<u8>,
 }
@@ -223,14 +228,17 @@ impl Locks for LocksService {
         let not_locked = format!("{target} is not locked; see `chancery lock list`");
         let command = Command::LiftLocks(LiftLocks {
             kind: kind.into(),
-            target,
+            target: target.clone(),
         });
         let outcome = self.state.write(actor, command).await?;
         outcome.accepted().map_err(|refusal| match refusal {
             Refusal::NotFound => Status::not_found(not_locked),
             refusal => status::refused(refusal, "lock"),
         })?;
-        let response = Response::new(api::DeleteLockResponse { locks });
+        let mut response = Response::new(api::DeleteLockResponse { locks });
+        if let Some(istio) = self.istio.as_ref().filter(|_| kind == LockKind::Id) {
+            response = notice::warn(response, istio.confirm_unlock(&target).await);
+        }
         Ok(propagation::wait(&self.state, response).await)
     }
 
@@ -292,6 +300,7 @@ impl LocksService {
             self.revoke_minted(call, &command, response.get_mut()).await;
             self.revoke_swarm_users(call, &command, response.get_mut())
                 .await;
+            self.add_meshes(call, &command, response.get_mut()).await;
             return Ok(response);
         }
         let written = Command::SetLocks(command.clone());
@@ -308,6 +317,7 @@ impl LocksService {
         // Only now does every node refuse the stolen SVID of a minter.
         self.revoke_minted(call, &command, response.get_mut()).await;
         let unconfirmed_clusters = self.unconfirmed_clusters(&call.sight, &command).await;
+        self.add_meshes(call, &command, response.get_mut()).await;
 
         let (effect, directory) = (response.get_mut(), self.state.local());
         effect.ended_sign_ins = outcome.removed + ended_on_host;

@@ -150,11 +150,29 @@ impl State {
                 if body["kind"] == "ConfigMap" && head.contains("application/apply-patch+yaml") {
                     self.push("configmaps", "MODIFIED", body.clone());
                 }
+                if body["kind"] == "AuthorizationPolicy" {
+                    // As in a server-side apply, the fields of other writers stay.
+                    let found = self.objects(parts[1]).remove(&Some(parts[0])).cloned();
+                    let mut policy = found.unwrap_or_else(|| body.clone());
+                    policy["spec"]["rules"] = body["spec"]["rules"].clone();
+                    self.push("authorizationpolicies", "MODIFIED", policy);
+                }
                 match self.has_old_definitions {
                     true => json!({"status": {}}),
                     false => body,
                 }
             }
+            Some("DELETE") if parts[1] == "authorizationpolicies" => {
+                let deleted = json!({"metadata": {"name": parts[0]}});
+                self.push("authorizationpolicies", "DELETED", deleted.clone());
+                deleted
+            }
+            // The other ConfigMaps all have one name.
+            _ if path.ends_with("/configmaps/istio") => self
+                .objects("meshconfigs")
+                .remove(&Some("istio"))
+                .ok_or(404u16)?
+                .clone(),
             _ if parts[1].starts_with("v1") => {
                 self.pod_lists += usize::from(parts[0] == "pods");
                 let items: Vec<_> = self.objects(parts[0]).into_values().collect();

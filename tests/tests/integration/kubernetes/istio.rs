@@ -1,5 +1,7 @@
 //! Chancery as the CA of a mesh, with the requests of sidecars and of ztunnel. `tests/parts/istio` runs real Istio.
 
+mod check;
+mod locks;
 mod proxy;
 mod publishing;
 mod requests;
@@ -75,6 +77,7 @@ impl Mesh {
         let pod = json!({
             "metadata": {"name": name, "namespace": namespace, "uid": uid},
             "spec": {"nodeName": node, "serviceAccountName": account, "containers": [{"name": "istio-proxy", "env": env}]},
+            "status": {"containerStatuses": [{"name": "istio-proxy", "ready": true}]},
         });
         self.api
             .state

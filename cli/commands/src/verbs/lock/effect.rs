@@ -115,6 +115,7 @@ impl Report<'_> {
                 "ai_agents" => "AI agents, which are revoked",
                 "roles" => "Roles",
                 "origins" => "Closed for new hosts",
+                "meshes" => "Istio meshes, whose policy denies it",
                 other => other,
             };
             let first = hit.names.get(..NAMED_MAX).unwrap_or(&hit.names);

@@ -203,7 +203,7 @@ async fn create_certificate_obeys_locks_and_departments() -> anyhow::Result<()> 
     let (stop, resume) = lock(&format!("-spiffeID {WEB}"));
     let said = stops(&stop, "locked", &resume).await?;
     ensure!(
-        said.contains("open connections") && said.contains("kubectl delete pod"),
+        said.contains("whose policy denies it") && said.contains("kubectl delete pod"),
         "{said}"
     );
 
