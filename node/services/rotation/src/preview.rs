@@ -345,8 +345,8 @@ fn disrupted_proxies(directory: &Directory, facts: &Facts, rotation: &Rotation) 
     let replaces_root = rotation.kinds().any(|kind| kind == AuthorityKind::X509);
     (seconds > 0 && replaces_root).then(|| {
         format!(
-            "Istio proxies. They refuse new SVIDs until they renew, for up to {seconds} s. When the new root is activated, and again \
-             when the stolen one is revoked, {RESTART_PROXIES}."
+            "Istio proxies. They refuse new SVIDs until they renew, for up to {seconds} s. When the stolen root is revoked, \
+             {RESTART_PROXIES}. If requests fail before that, do it then too."
         )
     })
 }

@@ -10,6 +10,7 @@ use chancery_issuance::authority::plan::{LEARNING, PRESENT_WITHIN, PROVERS_SEEN_
 use chancery_issuance::authority::{is_trusted, proxies, trusting_revoked_root};
 use chancery_issuance::signing::Job;
 use chancery_raft_store::Directory;
+use chancery_raft_store::directory::proxies::parse_holder;
 use chancery_raft_store::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Child, LockKind, Rotation,
 };
@@ -18,7 +19,7 @@ use crate::facts::{Facts, date_jump};
 
 /// A host that has not called for longer is offline. SPIRE's agent calls every 5 s.
 const ONLINE_WITHIN: u64 = 15;
-/// After a theft, a host or a downstream cluster delays the new key by at most so many seconds. It may be the thief's.
+/// After a theft, a host, a downstream cluster or a minority of the servers delays the new key by at most so many seconds.
 const CONFIRMS_WITHIN: i64 = 30;
 /// Jobs receive the bundle only with an SVID. `chancery-agent exec` and the Python library renew it within half an hour.
 const JOBS_RENEW_WITHIN: i64 = 30 * 60 + 10;
@@ -90,7 +91,7 @@ pub(crate) enum Standing {
     Confirmed,
     /// By running time, it cannot depend on the old state any more.
     Expired,
-    /// It has not confirmed, but is not waited for: by `-force` or a lock, or because it is offline.
+    /// It has not confirmed, but is not waited for: by `-force` or a lock, because it is offline, or because waiting would not help it.
     Waived,
     Waiting,
 }
@@ -180,6 +181,7 @@ impl Question<'_> {
                 // A banned or evicted agent, or a department's removed node, cannot renew.
                 Some(agent) if agent.is_banned() || agent.is_removed_node() => Standing::Expired,
                 None if path.starts_with(AGENTS_PATH) => Standing::Expired,
+                None if parse_holder(path).is_some() => self.of_mesh(*until),
                 _ => self.of_holder(*until),
             },
             Verifier::OtherHolders(until) => self.of_holder(until.unwrap_or(i64::MAX)),
@@ -310,6 +312,25 @@ impl Question<'_> {
         match is_met {
             true => Standing::Confirmed,
             false => self.unconfirmed(),
+        }
+    }
+
+    /// A mesh as a holder. If a theft has replaced all roots, a proxy that has not renewed lacks the new ones. It then cannot connect
+    /// to those that have, whether they trust the stolen root or not. So only istiod's new certificate is awaited.
+    fn of_mesh(&self, until: i64) -> Standing {
+        let directory = self.directory;
+        let theft = directory.rotations().after_theft();
+        let has_only_new_roots = theft.is_some_and(|theft| {
+            directory
+                .authorities_of(AuthorityKind::X509)
+                .all(|a| a.status() != AuthorityStatus::Active || a.sequence > theft.old_up_to)
+        });
+        let has_istiod_renewed = self.since() >= i64::from(self.facts.settings.bundle_sync_seconds);
+        match self.of_holder(until) {
+            Standing::Waiting if self.is_theft && has_only_new_roots && has_istiod_renewed => {
+                Standing::Waived
+            }
+            standing => standing,
         }
     }
 
@@ -444,13 +465,17 @@ impl Question<'_> {
                     .unconfirmed_members()
                     .any(|m| m.node_id == node);
                 let is_absent_owner = self.authority.node_id == node && is_down;
-                return match is_unconfirmed
-                    || is_absent_owner
-                    || facts
-                        .members
-                        .missing(self.authority, within)
-                        .contains(&node)
-                {
+                let lacks_key = facts
+                    .members
+                    .missing(self.authority, within)
+                    .contains(&node);
+                // A stolen key that signs is worse than a server that does not.
+                let is_left_behind = self.is_theft
+                    && self.since() >= CONFIRMS_WITHIN
+                    && facts.members.is_proved_by_majority(self.authority);
+                return match lacks_key {
+                    _ if is_unconfirmed || is_absent_owner => Standing::Waiting,
+                    true if is_left_behind => Standing::Waived,
                     true => Standing::Waiting,
                     false => Standing::Confirmed,
                 };
@@ -461,10 +486,12 @@ impl Question<'_> {
                 if self.authority.tainted
                     && member.is_some_and(|m| m.server_svid_issuer == self.authority.id) =>
             {
-                return if is_down {
-                    self.unconfirmed()
-                } else {
-                    Standing::Waiting
+                return match self.is_theft && self.lacks_signing_key(node) {
+                    _ if is_down => self.unconfirmed(),
+                    true if facts.unheard.contains(&node) => self.unconfirmed(),
+                    // It closes its agent port when it applies the revocation.
+                    true if self.since() >= LEARNING => Standing::Waived,
+                    _ => Standing::Waiting,
                 };
             }
             Need::Released => facts.unheard.contains(&node),
@@ -486,6 +513,14 @@ impl Question<'_> {
             true if member.is_none() && self.is_theft => Standing::Expired,
             true => self.unconfirmed(),
         }
+    }
+
+    /// Whether a shared authority signs without this member, which therefore cannot replace its server SVID.
+    fn lacks_signing_key(&self, node: u64) -> bool {
+        self.directory
+            .authorities_of(self.authority.kind())
+            .filter(|a| a.status() == AuthorityStatus::Active && a.node_id == 0)
+            .any(|a| !a.proved_by.contains(&node))
     }
 
     fn of_upstream(&self) -> Standing {

@@ -74,7 +74,7 @@ async fn rotate_activates_a_root_only_when_all_proxies_have_it() -> anyhow::Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rotate_compromised_waits_for_the_mesh_or_names_it() -> anyhow::Result<()> {
+async fn rotate_compromised_revokes_at_once_and_names_the_proxies() -> anyhow::Result<()> {
     let mesh = Mesh::new().await?;
     let cluster = mesh.start(1, "")?;
     let (node, web) = (&cluster.nodes()[0], Ask::sidecar("web", WEB));
@@ -87,12 +87,12 @@ async fn rotate_compromised_waits_for_the_mesh_or_names_it() -> anyhow::Result<(
     let plan = run(&cluster, "rotate -compromised -dryRun")?;
     ensure!(plan.contains("kubectl rollout restart"), "{plan}");
     let theft = "rotate -compromised -kind x509 -wait 1s";
-    let holder = "the Istio mesh of the Kubernetes cluster a";
-    until_output((&cluster, node), theft, holder, true).await?;
-    ensure!(bundle(&cluster, node)?.contains(&stolen[0]));
+    // The stolen root leaves without `-force`, but the rotation is not done while proxies may trust it.
+    let named = "Istio proxies may trust the stolen root for up to 3600 s";
+    until_output((&cluster, node), theft, named, true).await?;
+    ensure!(!bundle(&cluster, node)?.contains(&stolen[0]));
 
     let forced = run(&cluster, "rotate -compromised -kind x509 -force -wait 1s")?;
-    let named = "Istio proxies may trust the stolen root for up to 3600 s";
     ensure!(
         forced.contains(named) && forced.contains("kubectl rollout restart"),
         "{forced}"
