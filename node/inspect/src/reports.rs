@@ -90,6 +90,9 @@ impl Reports {
             self.activity().add(clock.boottime(), totals);
             if number == PRUNE_EVERY {
                 self.contacts.prune();
+                let directory = self.state.local();
+                let paths = directory.agents_after(0).map(|agent| agent.path.as_str());
+                self.contacts.forget_removed(directory.agent_count(), paths);
             }
             ticks.tick().await;
         }

@@ -1,6 +1,7 @@
 """Clients that create things under ever new names. All of these are deleted or expire, so nothing should accumulate."""
 
 import itertools
+import time
 
 from upgrading.clients import Client, Workload
 from upgrading.clusters import DOMAIN, Agent
@@ -23,14 +24,20 @@ SCENARIOS = [
 class Load(Client):
     """Runs the scenarios of chancery-load in turn."""
 
-    pause = 5.0
+    pause = 0.0
+    # Seconds from the start of one run to that of the next. The servers remember deleted entries for an hour, so their
+    # memory would follow a rate that changed with the machine's load.
+    period = 30
 
     def __init__(self, agent: Agent) -> None:
         super().__init__(f"load of the {agent.cluster.name} cluster")
         self.agent = agent
         self.runs = 0
+        self.started = time.monotonic()
 
     def step(self) -> None:
+        if self.stopping.wait(self.started + self.runs * self.period - time.monotonic()):
+            return
         scenario = SCENARIOS[self.runs % len(SCENARIOS)].split()
         self.runs += 1
         if scenario[0] == "workload":

@@ -3,18 +3,26 @@
 import os
 import re
 import time
+import urllib.request
 from collections import defaultdict
 from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path
 from statistics import fmean
 
+from upgrading.clusters import Node
 from upgrading.programs import Daemon
 
-# The last third of a run may exceed the second by this much. In two hours, 4 MB are 0.1 MB a minute.
-GROWTH_MAX = {"memory, MB": 4, "descriptors": 10, "disk, MB": 10}
-# Logs fill and are emptied again, so their peaks are compared. Memory has brief peaks of 10 MB and more, which a sample
-# catches only by chance: they would hide a leak, or look like one.
-SUMMARY = {"memory, MB": fmean, "descriptors": max, "disk, MB": max}
+# The servers remember a deleted entry for an hour, so the state grows during the first period. These are the shares of
+# the run at which the periods end: 70, 40 and 40 minutes of 150.
+PERIOD_ENDS = (7 / 15, 11 / 15, 1)
+# The last period may exceed the second by this much. RocksDB fills and flushes a buffer of 32 MiB, so its memory counts
+# apart from the rest, in which it would hide a leak, or look like one.
+GROWTH_MAX = {"memory, MB": 4, "RocksDB, MB": 34, "descriptors": 10, "disk, MB": 10}
+# Logs and buffers fill and are emptied again, so their peaks are compared. The other memory has brief peaks of 10 MB and
+# more, which a sample catches only by chance.
+SUMMARY = {"memory, MB": fmean, "RocksDB, MB": max, "descriptors": max, "disk, MB": max}
+WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 class Usage:
@@ -22,7 +30,7 @@ class Usage:
         self.daemons = daemons
         self.file = file
         self.samples: dict[tuple[str, str], list[float]] = defaultdict(list)
-        file.write_text("time,process,memory,descriptors,disk\n")
+        file.write_text("time,process,memory,rocksdb,descriptors,disk\n")
 
     def sample(self) -> None:
         for daemon in self.daemons:
@@ -30,22 +38,30 @@ class Usage:
             process = Path(f"/proc/{daemon.process.pid}")
             # Without the pages of the program, which the kernel loads and drops as it likes.
             memory = int(re.search(r"RssAnon:\s+(\d+)", (process / "status").read_text())[1]) * 1024
-            values = [memory / 1e6, len(os.listdir(process / "fd")), size_of(daemon.home / "data") / 1e6]
+            store = store_memory(daemon) if isinstance(daemon, Node) else 0
+            values = [(memory - store) / 1e6, store / 1e6, len(os.listdir(process / "fd")), size_of(daemon.home / "data") / 1e6]
             for resource, value in zip(GROWTH_MAX, values, strict=True):
                 self.samples[daemon.name, resource].append(value)
             with self.file.open("a") as file:
                 print(int(time.time()), daemon.name, *values, sep=",", file=file)
 
     def report(self) -> list[str]:
-        """Prints the mean or peak of each third. Returns what still grows."""
+        """Prints the mean or peak of each period. Returns what still grows."""
         growing = []
         for (name, resource), values in self.samples.items():
-            thirds = [values[len(values) * third // 3 : len(values) * (third + 1) // 3] for third in range(3)]
-            levels = [SUMMARY[resource](third) for third in thirds]
+            ends = [round(len(values) * share) for share in PERIOD_ENDS]
+            levels = [SUMMARY[resource](values[start:end]) for start, end in pairwise([0, *ends])]
             print(f"{name:20} {resource:12}", *(f"{level:8.1f}" for level in levels))
             if (growth := levels[2] - levels[1]) > GROWTH_MAX[resource]:
-                growing.append(f"{name} still grows: {resource} by {growth:.1f} in the last third")
+                growing.append(f"{name} still grows: {resource} by {growth:.1f} in the last period")
         return growing
+
+
+def store_memory(node: Node) -> float:
+    """Bytes that RocksDB uses; 0 if the release does not report them."""
+    with WITHOUT_PROXY.open(f"http://{node.metrics}/metrics", timeout=60) as page:
+        found = re.search(r"^chancery_store_memory_bytes (\S+)", page.read().decode(), re.MULTILINE)
+    return float(found[1]) if found else 0
 
 
 def size_of(folder: Path) -> int:
