@@ -5,6 +5,7 @@
 mod agent_port;
 mod connections;
 mod service;
+mod unit;
 mod upstream;
 
 use std::collections::BTreeMap;
@@ -70,6 +71,7 @@ pub struct Health {
     key_cache_seconds: u32,
     /// A reload can change them.
     pub(crate) weak_defaults: tokio::sync::watch::Sender<Vec<String>>,
+    upgrade_actions: Vec<String>,
     /// While this node leads: what rotations wait for.
     pub(crate) rotation_waits: Arc<std::sync::Mutex<Vec<String>>>,
     settings: Arc<OwnSettings>,
@@ -108,6 +110,7 @@ impl Health {
             refresh_hint: config.web.refresh_hint(),
             key_cache_seconds: config.web.key_cache_seconds(),
             weak_defaults: tokio::sync::watch::Sender::new(config.weak_defaults()),
+            upgrade_actions: unit::upgrade_actions(),
             rotation_waits: Arc::default(),
             settings,
             backup: Arc::default(),
@@ -303,6 +306,7 @@ impl SelfStatus for Health {
             key_cache_seconds: self.key_cache_seconds,
             rotation_waits: chancery_base::lock(&self.rotation_waits).clone(),
             weak_defaults: self.weak_defaults.borrow().clone(),
+            upgrade_actions: self.upgrade_actions.clone(),
             refuses_workloads: self.audit.obstacle().is_some(),
             owes_ledger: self.ledger.has_unrecorded(),
             connections: self.connections.own().open,

@@ -178,14 +178,20 @@ impl Directory {
                 }
                 if let Some(old) = old {
                     self.agent_sequence.remove(&old.sequence);
-                    self.hosts.servers -= usize::from(old.is_server());
+                    match old.is_server() {
+                        true => self.hosts.servers -= 1,
+                        false => self.hosts.versions.remove(&old.agent_version),
+                    }
                     self.hosts.silent.remove(&old.sequence);
                     self.departments.agents.remove(&old.department);
                     self.agent_expiry.remove(old.expires_at, path.clone());
                 }
                 if let Some(agent) = new {
                     let agent = Arc::new(agent);
-                    self.hosts.servers += usize::from(agent.is_server());
+                    match agent.is_server() {
+                        true => self.hosts.servers += 1,
+                        false => self.hosts.versions.add(&agent.agent_version),
+                    }
                     self.departments.agents.add(&agent.department);
                     if !agent.is_banned() {
                         self.agent_expiry.add(agent.expires_at, path.clone());

@@ -94,11 +94,27 @@ pub fn older_state(
     store: &dyn Store,
     snapshots: &Snapshots,
 ) -> Result<Option<OlderState>, StoreError> {
+    read_older_state(store, Some(snapshots))
+}
+
+/// The same for a node that may be running. It does not see a snapshot that the node has yet to install.
+///
+/// # Errors
+/// A store that cannot be read.
+pub fn older_state_in_store(store: &dyn Store) -> Result<Option<OlderState>, StoreError> {
+    read_older_state(store, None)
+}
+
+fn read_older_state(
+    store: &dyn Store,
+    snapshots: Option<&Snapshots>,
+) -> Result<Option<OlderState>, StoreError> {
     let cluster = stored_cluster(store)?;
     if cluster.feature_level >= OLDEST_LEVEL {
         return Ok(None);
     }
-    let (cluster, state) = match survivor::newer_snapshot(store, snapshots)? {
+    let newer = snapshots.map(|snapshots| survivor::newer_snapshot(store, snapshots));
+    let (cluster, state) = match newer.transpose()?.flatten() {
         Some((file, _)) => (file.cluster()?, file.check_once()?),
         None => (cluster, header(store, current_column(store)?)?),
     };

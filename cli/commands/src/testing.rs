@@ -423,6 +423,7 @@ pub fn cluster_status() -> StatusResponse {
         scope_left: Vec::new(),
         rotation_waits: Vec::new(),
         weak_defaults: Vec::new(),
+        upgrade_actions: Vec::new(),
         failure_tolerance: None,
         hsm_keys_without_backup: 0,
         leader_region: String::new(),

@@ -10,17 +10,31 @@ use rustix::process::{
 /// Keeps keys out of core dumps, and out of swap where the unit's `MemorySwapMax=0` has no effect.
 pub fn keep_memory_off_disk() {
     no_core_dumps();
-    let is_service = std::env::var_os("INVOCATION_ID").is_some();
-    let has_cgroup_v2 = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
-    // With a limit, allocations would fail once the process has reached it.
-    let is_unlimited = getrlimit(Resource::Memlock).current.is_none();
-    if is_service
-        && !has_cgroup_v2
-        && is_unlimited
+    if is_service_with_cgroup_v1()
+        && may_lock_memory()
         && let Err(error) = lock_memory()
     {
         tracing::warn!(%error, "cannot lock the memory of the process, so keys may be written to swap");
     }
+}
+
+/// Whether this is a service whose keys can reach the machine's swap, because its unit lacks `LimitMEMLOCK=infinity`.
+pub fn may_swap_keys() -> bool {
+    // The first line has the titles of the columns.
+    let has_swap = |swaps: String| swaps.lines().count() > 1;
+    is_service_with_cgroup_v1()
+        && !may_lock_memory()
+        && std::fs::read_to_string("/proc/swaps").is_ok_and(has_swap)
+}
+
+fn is_service_with_cgroup_v1() -> bool {
+    std::env::var_os("INVOCATION_ID").is_some()
+        && !Path::new("/sys/fs/cgroup/cgroup.controllers").exists()
+}
+
+/// With a limit, allocations would fail once the process has reached it.
+fn may_lock_memory() -> bool {
+    getrlimit(Resource::Memlock).current.is_none()
 }
 
 /// Locks each page when it is first used, so that reserved memory takes no space.

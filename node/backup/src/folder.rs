@@ -21,6 +21,9 @@ use crate::sender::Sent;
 pub const FOLDER: &str = "full-backup";
 const KEY: &str = "key";
 const LAST: &str = "last";
+const DATA_DIR_OF_PACKAGES: &str = "/var/lib/chancery";
+/// Version 0.5.0 wrote the recovery key there, and made no record of that.
+const KEY_FILE_OF_OLDER_PACKAGES: &str = "/etc/credstore/chancery.recovery-key";
 /// systemd starts a backup when this file is written.
 const DUE: &str = "due";
 const SENT: &str = "sent";
@@ -151,7 +154,12 @@ impl Folder {
     /// What has become of those files.
     pub(crate) fn recovery_key_files(&self) -> KeyFiles {
         let mut files = KeyFiles::default();
-        for path in self.noted_key_files() {
+        let mut paths = self.noted_key_files();
+        let of_package = PathBuf::from(KEY_FILE_OF_OLDER_PACKAGES);
+        if self.data_dir == Path::new(DATA_DIR_OF_PACKAGES) && !paths.contains(&of_package) {
+            paths.push(of_package);
+        }
+        for path in paths {
             let shown = path.display().to_string();
             match path.metadata() {
                 Ok(found) if found.is_file() => files.present.push(shown),

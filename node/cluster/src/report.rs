@@ -221,6 +221,7 @@ impl Members {
             scope_left: Vec::new(),
             rotation_waits: Vec::new(),
             weak_defaults: Vec::new(),
+            upgrade_actions: Vec::new(),
             upstream: None,
             conditions: Vec::new(),
             leader_region: consensus

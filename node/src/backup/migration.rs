@@ -11,6 +11,7 @@ use chancery_raft_store::high_water::{HighWater, HighWaterError};
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::migrate::{self, OlderState};
 use chancery_raft_store::store::Store;
+use chancery_raft_store::store::rocks::RocksStore;
 use chancery_server_config::Config;
 use serde::{Deserialize, Serialize};
 
@@ -61,12 +62,8 @@ pub(crate) fn migrate_older_state(
     let Some(older) = older else {
         return Ok(());
     };
-    let refusal = format!(
-        "nothing was changed: the data directory {} is at feature level {}, and this version needs {OLDEST_LEVEL}",
-        dir.display(),
-        older.level
-    );
-    if older.members.iter().any(|id| *id != record.node_id) {
+    let refusal = format!("nothing was changed: {}", levels(dir, &older));
+    if has_other_members(&older, record) {
         bail!("{refusal}. {}", ways_for_several_members(&older));
     }
     if let Some(what) = lost_data(dir, record, &old)? {
@@ -117,6 +114,35 @@ pub(crate) fn migrate_older_state(
     fs::write(&path, serde_json::to_vec(&report)?).map_err(failed("cannot write", &path))?;
     data_dir.exchange(staged, now_ms, &record.cluster_id)?;
     Ok(())
+}
+
+/// Fails if the next start would refuse the state, because it is too old and has other members. The server may be
+/// running. A store that cannot be read now is left to that start.
+pub(crate) fn check_older_state(data_dir: &Path, store: &Path) -> anyhow::Result<()> {
+    // A cluster with the safe defaults was never at an older level.
+    if let Ok(Some(record)) = IdentityRecord::load(data_dir)
+        && record.store_made
+        && !record.has_safe_defaults
+        && let Ok(store) = RocksStore::open_read_only(store)
+        && let Ok(Some(older)) = migrate::older_state_in_store(&store)
+        && has_other_members(&older, &record)
+    {
+        let ways = ways_for_several_members(&older);
+        bail!("{}. {ways}", levels(data_dir, &older));
+    }
+    Ok(())
+}
+
+fn has_other_members(older: &OlderState, record: &IdentityRecord) -> bool {
+    older.members.iter().any(|id| *id != record.node_id)
+}
+
+fn levels(data_dir: &Path, older: &OlderState) -> String {
+    format!(
+        "the data directory {} is at feature level {}, and this version needs {OLDEST_LEVEL}",
+        data_dir.display(),
+        older.level
+    )
 }
 
 /// Writes the audit event of a migration while its old state is kept. Called at each start, because a server can crash

@@ -62,6 +62,10 @@ impl Counts {
     pub(super) fn get(&self, department: &str) -> usize {
         self.0.get(department).copied().unwrap_or(0)
     }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.0.iter().map(|(name, count)| (name.as_str(), *count))
+    }
 }
 
 impl Departments {

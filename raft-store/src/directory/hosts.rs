@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::departments::Counts;
 use super::{Directory, SERVER_PATH, text, value_of};
 use crate::model::{Agent, FormerEntry, NameHolders, Origin, OriginKind};
 use crate::store::StoreError;
@@ -17,6 +18,8 @@ pub(super) struct Hosts {
     pub(super) automatic_entries: usize,
     /// Number of agents that are servers of downstream clusters.
     pub(super) servers: usize,
+    /// Number of the other agents, by the version that they have reported.
+    pub(super) versions: Counts,
     /// Sequences of the agents that are silent, and neither banned nor locked.
     pub(super) silent: BTreeSet<u64>,
 }
@@ -48,6 +51,11 @@ impl Directory {
     /// Number of agents, without the servers of downstream clusters.
     pub fn host_count(&self) -> usize {
         self.agent_count() - self.hosts.servers
+    }
+
+    /// Each version that the agents of hosts have reported, with their number.
+    pub fn host_versions(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.hosts.versions.all()
     }
 
     /// Sequences of the hosts that are recorded as silent, without banned and locked ones.

@@ -44,17 +44,19 @@ All is well.
 }
 
 #[test]
-fn status_with_key_files_and_weak_defaults_names_both_and_passes_the_check() {
+fn status_names_key_files_weak_defaults_and_upgrade_actions_and_passes_the_check() {
     let mut status = cluster_status();
     status.members.truncate(2);
     for member in &mut status.members {
         member.key_backend = "disk".into();
     }
     status.weak_defaults = vec!["a.key is not set".into()];
+    status.upgrade_actions = vec!["upgrade node 3".into()];
     let outcome = with_counts(Answer::ok(STATUS, &status)).run("status -check");
     assert_eq!(outcome.code, 0);
     for line in [
         "CA keys      : on disk (a copy of a server's disk has them)\n",
+        "Upgrade      : upgrade node 3\n",
         "Weak default : a.key is not set\n",
     ] {
         assert!(outcome.out.contains(line), "{}", outcome.out);

@@ -218,9 +218,13 @@ impl Cluster for ClusterService {
             .state
             .members()
             .statuses()
-            .into_values()
-            .chain([self.this.node_status()]);
-        for status in statuses {
+            .into_iter()
+            .chain([(self.state.consensus().me(), self.this.node_status())]);
+        report.upgrade_actions = crate::upgrade_actions::of(&self.state);
+        for (node_id, status) in statuses {
+            let actions = status.upgrade_actions.iter();
+            let actions = actions.map(|line| format!("node {node_id}: {line}"));
+            report.upgrade_actions.extend(actions);
             report.rotation_waits.extend(status.rotation_waits);
             report.weak_defaults.extend(status.weak_defaults);
         }

@@ -22,6 +22,7 @@ mod removal;
 mod returns;
 mod routes;
 mod set;
+mod upgrade_actions;
 
 pub use self::backup::LastBackup;
 pub use self::kubernetes::KubernetesService;

@@ -36,6 +36,8 @@ pub(super) struct Report<'a> {
     rotation_waits: &'a [String],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     weak_defaults: &'a [String],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    upgrade_actions: &'a [String],
     upstream: Option<UpstreamReport<'a>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     wrappable_keys: bool,
@@ -138,6 +140,7 @@ impl<'a> From<&'a StatusResponse> for Report<'a> {
             scope_left: &status.scope_left,
             rotation_waits: &status.rotation_waits,
             weak_defaults: &status.weak_defaults,
+            upgrade_actions: &status.upgrade_actions,
             wrappable_keys: status.wrappable_keys,
             failure_tolerance: status.failure_tolerance,
             hsm_keys_without_backup: status.hsm_keys_without_backup,

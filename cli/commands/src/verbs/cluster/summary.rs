@@ -118,6 +118,8 @@ fn page(
     }));
     let waits = status.iter().flat_map(|status| &status.rotation_waits);
     fields.extend(waits.map(|wait| ("Rotation", chancery_base::printable(wait).into())));
+    let actions = status.iter().flat_map(|status| &status.upgrade_actions);
+    fields.extend(actions.map(|line| ("Upgrade", chancery_base::printable(line).into())));
     let weak = status.iter().flat_map(|status| &status.weak_defaults);
     fields.extend(weak.map(|line| ("Weak default", chancery_base::printable(line).into())));
     if let Some((hosts, entries)) = counts {
