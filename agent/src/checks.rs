@@ -57,6 +57,7 @@ pub(crate) fn check(path: &Path, config: &Config, occasion: Occasion) -> Result<
     // A starting agent must keep serving; it reports this as a condition.
     if occasion == Occasion::Validate {
         problems.extend(unused_attestor(path, config));
+        problems.extend(crate::cache_exposure::problem(config));
     }
     let path = path.to_owned();
     match problems.is_empty() {

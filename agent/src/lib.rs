@@ -45,6 +45,7 @@
 mod acceptance;
 mod admin;
 mod attest;
+mod cache_exposure;
 mod checks;
 pub mod cli;
 mod clock;

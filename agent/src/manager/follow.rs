@@ -24,6 +24,7 @@ use super::{AgentError, events, poll};
 use crate::conditions;
 use crate::refusals::denial_reason;
 use crate::telemetry::ServerCall;
+use crate::workload::attest::unmapped_selectors;
 
 /// How long a server without streams is polled before the agent tries a stream again.
 const POLL_PERIOD: Duration = Duration::from_secs(600);
@@ -291,7 +292,9 @@ impl RegistryFollower {
             .retain(|_, entry| !locks.is_locked(&entry.spiffe_id));
         // The agent trusts new roots before workloads receive SVIDs of them.
         self.agent.trust(registry.bundle.roots())?;
-        ENTRY_INVALID.replace(registry.skipped.clone());
+        let mut invalid = registry.skipped.clone();
+        invalid.extend(registry.never_matching(&unmapped_selectors()));
+        ENTRY_INVALID.replace(invalid);
         let registry = Arc::new(registry);
         let before = self.registry.send_replace(Some(Arc::clone(&registry)));
         events::log_changes(before.as_deref(), &registry);

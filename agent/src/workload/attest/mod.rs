@@ -36,7 +36,7 @@ pub(crate) use external::External;
 pub(crate) use k8s::{K8s, K8sSettings, PodSource};
 use names::Names;
 pub(crate) use systemd::{Systemd, SystemdSettings};
-pub(crate) use unix::Unix;
+pub(crate) use unix::{Unix, unmapped_selectors};
 
 /// Threads for blocking work of attestors; further work waits.
 const THREADS_MAX: usize = 16;

@@ -78,9 +78,21 @@ impl Unix {
 
 /// The ID that all users share who have no mapping in the agent's user namespace.
 pub(super) static NO_USER: LazyLock<Option<u32>> = LazyLock::new(|| unmapped_id("uid"));
+static NO_GROUP: LazyLock<Option<u32>> = LazyLock::new(|| unmapped_id("gid"));
+
+/// The selectors that no process gets here, because they stand for all users or groups without a mapping.
+pub(crate) fn unmapped_selectors() -> Vec<Selector> {
+    selectors_of_unmapped(*NO_USER, *NO_GROUP)
+}
+
+fn selectors_of_unmapped(uid: Option<u32>, gid: Option<u32>) -> Vec<Selector> {
+    [("uid", uid), ("gid", gid), ("supplementary_gid", gid)]
+        .into_iter()
+        .filter_map(|(field, id)| Selector::new("unix", format!("{field}:{}", id?)).ok())
+        .collect()
+}
 
 fn values(ids: &Ids) -> Vec<String> {
-    static NO_GROUP: LazyLock<Option<u32>> = LazyLock::new(|| unmapped_id("gid"));
     let own = [("uid", ids.uid, *NO_USER), ("gid", ids.gid, *NO_GROUP)];
     let groups = ids.groups.iter();
     let groups = groups.map(|gid| ("supplementary_gid", *gid, *NO_GROUP));
@@ -137,6 +149,16 @@ mod tests {
         let caller = Arc::new(Caller::of(&here)?);
         let selectors = unix.attest(&caller, &BlockingThreads::new()).await?;
         Ok(selectors.iter().map(ToString::to_string).collect())
+    }
+
+    #[test]
+    fn selectors_of_unmapped_exist_only_in_a_user_namespace() {
+        assert!(selectors_of_unmapped(None, None).is_empty());
+        let selectors = selectors_of_unmapped(Some(65_534), Some(7));
+        assert_eq!(
+            Vec::from_iter(selectors.iter().map(ToString::to_string)),
+            ["unix:uid:65534", "unix:gid:7", "unix:supplementary_gid:7"]
+        );
     }
 
     #[test]

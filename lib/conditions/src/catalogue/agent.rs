@@ -84,7 +84,7 @@ kinds! {
         runbook: "guides/agent/envoy.md#sds";
 
     ENTRY_INVALID: "entry_invalid", Warning,
-        meaning: "The agent skips a registration entry that it cannot read.",
+        meaning: "The agent skips a registration entry that it cannot read, or that no process of its host can match.",
         remedy: "Look at it with `chancery entry show -entryID ID` on a server. Update or delete it there.",
         runbook: "reference/agent.md#what-it-does";
     SOCKET_EXPOSED: "socket_exposed", Warning,
