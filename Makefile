@@ -1,7 +1,7 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help dev install setup setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test test-programs full-counts fault-programs is-root test-integrations test-long faults random-operations regions reliability sim planted fuzz release-check bench figure-programs cluster-bench compare compare-release estate fleet token-rate scaling docs lint fmt clean
+.PHONY: help dev install setup setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test test-programs full-counts fault-programs is-root samples test-integrations test-long faults random-operations regions reliability sim planted fuzz release-check bench figure-programs cluster-bench compare compare-release estate fleet token-rate scaling docs lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`. The only default feature is jemalloc.
@@ -163,6 +163,13 @@ fuzz: setup-build ## libFuzzer on every target for TIME seconds each (60); resum
 
 release-check: ## all long checks, in steps; resumes (ARGS="--list": what is left)
 	@set -f; MAKEFLAGS= ARGS= scripts/release-check $(ARGS)
+
+samples: is-root test-programs ## record what this release stores, for the tests of later ones (VERSION=X.Y.0)
+	@scripts/packages strace:strace
+	@tests/parts/record-samples $(or $(VERSION),$(error name the release, as in VERSION=0.6.0)) "$$(scripts/bin-dir debug)"
+	@notes=$$(mktemp -d) && trap 'rm -r "$$notes"' EXIT && \
+		CHANCERY_NOTE_PROPOSALS="$$notes" scripts/test $(DEV) -E 'package(chancery-raft-store) & test(/^apply::/)' && \
+		CHANCERY_RECORD_PROPOSALS="$$notes" scripts/test $(DEV) -E 'test(/^recorded_logs::recorded_logs_have/)'
 
 ##@ Measure
 

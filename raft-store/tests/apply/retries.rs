@@ -93,6 +93,7 @@ fn apply_forgotten_request_has_unknown_outcome() {
     let mut at_edge = World {
         rows: world.rows.clone(),
         changes: Vec::new(),
+        notes: crate::recorded_logs::Notes::default(),
         ..world
     };
     at_edge.index = 10 + REQUEST_MEMORY - 1;

@@ -1,4 +1,7 @@
-"""Records the data directories of one release for tests/samples, with what version 0.5.0 exports from them."""
+"""Records the data directories of one release for tests/samples, with what a bridge version exports from them.
+
+The bridge is 0.5.0 for older releases, and otherwise the release itself.
+"""
 
 import itertools
 import json
@@ -29,6 +32,8 @@ class DiskCluster(Cluster):
     def __init__(self, home: Path, version: Version, ports: Iterator[int], cleanup: ExitStack, size: int) -> None:
         super().__init__(home, version, ports, cleanup, size)
         (home / "passphrase").write_text(secrets.token_hex(16))
+        # The paths of the entries in its backups, if it has any.
+        self.in_backups: list[str] = []
         for node in self.nodes:
             self.configure_keys(node)
 
@@ -45,18 +50,23 @@ class DiskCluster(Cluster):
         """Creates objects of each kind that the version has."""
         node = self.nodes[0]
         version = node.version
+        is_level_25 = self.level() >= 25
         for role in ("kept", "banned"):
             earlier = node.agents()
             agent = Agent(self, role, version)
             node.call(f"entry create -parentID {DOMAIN}{agent.path} -spiffeID {DOMAIN}/{role} -selector unix:uid:0")
             agent.restart(version)
             agent.stop()
+            if is_level_25 and role == "kept":
+                # Without the files that tie it to this machine.
+                shutil.copytree(agent.home / "data", self.home / "agent", ignore=shutil.ignore_patterns("agent.machine-id", "agent.cache-path"))
             shutil.rmtree(agent.home)
         (last,) = node.agents() - earlier
         node.call("agent ban -spiffeID", DOMAIN + last)
         node.call("bundle set -id spiffe://other.org -path", self.bundle)
+        revoke = "revoke research -task t1" + " -unknown" * is_level_25
         for verb, commands in {
-            "swarm": ["create research -kind x509", "revoke research -task t1", "revoke research -task t1"],
+            "swarm": ["create research -kind x509", revoke, revoke],
             "department": ["create payments"],
             "role": [f"bind editor -department payments -spiffeID {DOMAIN}/editor"],
             "lock": [f"-spiffeID {DOMAIN}/banned -reason review"],
@@ -64,6 +74,33 @@ class DiskCluster(Cluster):
             if not error_of(partial(run, version.server, verb, "-h")):
                 for command in commands:
                     node.call(f"{verb} {command}")
+        if is_level_25:
+            self.fill_level_25()
+
+    def fill_level_25(self) -> None:
+        """The keys are shared, the swarm has a key, and the kept host has a lasting one. This adds the rest, and both kinds of backups."""
+        node = self.nodes[0]
+        entry = f"entry create -parentID {DOMAIN}/host/{self.name}/kept -selector unix:uid:1"
+        for command in [
+            f"{entry} -entryID values -spiffeID {DOMAIN}/values -claim team=pay -subject OU=pay -ip 192.0.2.1",
+            f"{entry} -entryID former -spiffeID {DOMAIN}/former",
+            "entry delete -entryID former",
+            f"host group host/{self.name}/kept",
+            "department create shop -allowParent /shared -anyProcess -allowNamespace shop -allowClaim team=shop -allowIP 192.0.2.0/24",
+            "invite host later -count 2",
+            f"lock -spiffeID {DOMAIN}/values -reason review",
+            f"unlock -spiffeID {DOMAIN}/values",
+            "rotate -kind jwt",
+        ]:
+            node.call(command)
+        node.offline(node.version, "backup recovery-key -file", self.home / "recovery-key")
+        node.call("backup save -file", self.home / "state.backup")
+        (self.home / "backups").mkdir()
+        node.offline(node.version, "backup full -directory", self.home / "backups")
+        (newest,) = (self.home / "backups").glob("*.age")
+        newest.rename(self.home / "full.age")
+        shutil.rmtree(self.home / "backups")
+        self.in_backups = sorted(node.entries())
 
     def stop(self) -> None:
         for node in self.nodes:
@@ -74,7 +111,7 @@ class DiskCluster(Cluster):
 
     def copy_to(self, folder: Path) -> None:
         """Copies the files of the stopped nodes, without the configuration, which has absolute paths."""
-        shutil.copytree(self.home, folder, ignore=shutil.ignore_patterns("*.toml", "output.log", "*.sock", "LOG*"))
+        shutil.copytree(self.home, folder, ignore=shutil.ignore_patterns("*.toml", "output.log", "*.sock", "LOG*", "reserve"))
 
 
 class Recorder:
@@ -151,10 +188,12 @@ class Recorder:
         cluster.wait_for_level(OLDEST_LEVEL)
         node = cluster.nodes[0]
         missing = set(self.acknowledged) - node.entries()
-        require(not missing, f"version 0.5.0 lacks acknowledged entries: {missing}")
+        require(not missing, f"version {self.bridge.name} lacks acknowledged entries: {missing}")
         return json.dumps({
             "written": written,
             "cluster_id": node.json("cluster status")["cluster_id"],
+            "feature_level": cluster.level(),
+            "in_backups": cluster.in_backups,
             "peers": [node.peer for node in cluster.nodes],
             "acknowledged": self.acknowledged,
             "exports": {command: node.json(command) for command in EXPORTS},

@@ -380,7 +380,7 @@ impl<'a> Opened<'a> {
         }
         let mut restore = self.program("chancery")?;
         restore
-            .args(["backup", "restore", "-config"])
+            .args(["backup", "restore", "-acceptIncompleteLog", "-config"])
             .arg(self.path("chancery.toml"))
             .arg("-file")
             .arg(self.path("backup"));
@@ -507,6 +507,11 @@ async fn server_run_level_11_data_serves_all_entries() -> anyhow::Result<()> {
 async fn swarm_show_level_11_data_keeps_withdrawal_and_bound_proofs() -> anyhow::Result<()> {
     let opened = Opened::unpack(&LEVEL_11)?;
     let (_server, _) = opened.serve().await?;
+    eventually("the upgrade action for the swarm", LIMIT, || async {
+        let actions = opened.cli(&["cluster", "status"])?["upgrade_actions"].to_string();
+        Ok(actions.contains("research; replace them").then_some(()))
+    })
+    .await?;
     let swarm = opened.cli(&["swarm", "show", "research"])?;
     ensure!(swarm["template"]["require_bound_proofs"] == true, "{swarm}");
     let revoked = swarm["revocations"].to_string();
@@ -675,7 +680,9 @@ async fn backup_restore_file_from_before_the_audit_log_receives_a_later_lock() -
         set_aside.args(["cluster", "rejoin", "-yes", "-config"]);
         run(set_aside.arg(&config))?;
         let mut restore = opened.program("chancery")?;
-        restore.args(["backup", "restore", "-config"]).arg(config);
+        restore
+            .args(["backup", "restore", "-acceptIncompleteLog", "-config"])
+            .arg(config);
         run(restore.arg("-file").arg(backup))?;
 
         let (_server, _) = opened.serve().await?;
@@ -782,6 +789,8 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
     for file in std::fs::read_dir(root().join("tests/samples"))? {
         archives.push(file?.file_name().to_string_lossy().into_owned());
     }
+    // `releases` opens the others.
+    archives.retain(|name| !name.starts_with("release-"));
     archives.sort();
     ensure!(
         archives
@@ -808,12 +817,6 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_7.archive,
                 LEVEL_8.archive,
                 LEVEL_9.archive,
-                // `releases` opens these.
-                "release-0.1.0.tar.gz",
-                "release-0.2.0.tar.gz",
-                "release-0.3.0.tar.gz",
-                "release-0.4.0.tar.gz",
-                "release-0.5.0.tar.gz",
             ],
         "{archives:?}"
     );

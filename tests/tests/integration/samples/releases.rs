@@ -1,5 +1,5 @@
 //! Opens data directories that each release left behind when it was killed under writes, and compares their
-//! content with what version 0.5.0 exports from them. `tests/parts/record-samples` has written the archives.
+//! content with what the release, or 0.5.0 for older ones, exports from them. `tests/parts/record-samples` has written the archives.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -21,6 +21,20 @@ use super::{Process, run};
 
 const OLDER_RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 const LAST_RELEASE: &str = "0.5.0";
+
+/// The releases that have an archive.
+fn recorded() -> anyhow::Result<Vec<String>> {
+    let mut releases = Vec::new();
+    for file in fs::read_dir(root().join("tests/samples"))? {
+        let name = file?.file_name().to_string_lossy().into_owned();
+        let release = name
+            .strip_prefix("release-")
+            .and_then(|rest| rest.strip_suffix(".tar.gz"));
+        releases.extend(release.map(str::to_owned));
+    }
+    releases.sort();
+    Ok(releases)
+}
 
 /// One cluster of an archive in a folder of its own, with the clock set to its time of writing.
 struct Stored {
@@ -174,7 +188,7 @@ impl Stored {
         status.with_context(|| self.log(node))
     }
 
-    /// Checks that the node has everything that version 0.5.0 exports, except for the fields in `renewed`.
+    /// Checks that the node has everything that the description has as exports, except for the fields in `renewed`.
     fn check_exports(&self, node: u16, renewed: &[&str]) -> anyhow::Result<()> {
         let exports = self.description["exports"].as_object();
         for (command, expected) in exports.context("no exports")? {
@@ -184,6 +198,55 @@ impl Stored {
                 "`{command}` exports\n{exported}\ninstead of\n{expected}"
             );
         }
+        Ok(())
+    }
+
+    /// The agent with the stored state serves without a join token. Both backups open.
+    async fn check_agent_and_backups(&self) -> anyhow::Result<()> {
+        let (home, port) = (self.home.display(), self.ports.first() + 1);
+        let (config, socket) = (
+            self.home.join("agent.toml"),
+            self.home.join("public/api.sock"),
+        );
+        let text = format!(
+            "trust_domain = \"example.org\"\nservers = [\"127.0.0.1:{port}\"]\ntrust_bundle_path = \"{home}/bundle.pem\"\n\
+             data_dir = \"{home}/agent\"\nsocket_path = {socket:?}\n"
+        );
+        fs::write(&config, text)?;
+        let agent = |words: [&str; 2], path: &Path| -> anyhow::Result<Command> {
+            let mut command = Command::new(bin_dir()?.join("chancery-agent"));
+            command.envs(self.clock.clone()).args(words).arg(path);
+            Ok(command)
+        };
+        let server = self.start(1, &[])?;
+        let running = Process(agent(["run", "-config"], &config)?.spawn()?);
+        let serves =
+            || async { run(&mut agent(["healthcheck", "-socketPath"], &socket)?).map(Some) };
+        eventually("the agent", LIMIT, serves).await?;
+        drop((running, server));
+
+        let verify =
+            format!("backup verify -file {home}/full.age -recoveryKeyFile {home}/recovery-key");
+        run(&mut self.command(&verify)?)?;
+        fs::remove_dir_all(self.path(1, "data"))?;
+        run(&mut self.local(
+            1,
+            &format!("backup restore -acceptIncompleteLog -file {home}/state.backup"),
+        )?)?;
+        let _restored = self.start(1, &[])?;
+        self.ready(1, 1).await?;
+        let shown = self.cli(1, "entry show")?;
+        let entries = shown["entries"].as_array().context("no entries")?;
+        let mut paths = Vec::from_iter(
+            entries
+                .iter()
+                .map(|entry| entry["spiffe_id"]["path"].clone()),
+        );
+        paths.sort_by_key(|path| path.as_str().map(str::to_owned));
+        ensure!(
+            self.description["in_backups"] == Value::Array(paths),
+            "{shown}"
+        );
         Ok(())
     }
 
@@ -223,22 +286,31 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn server_run_killed_single_server_of_each_release_keeps_everything() -> anyhow::Result<()> {
-    for release in OLDER_RELEASES.into_iter().chain([LAST_RELEASE]) {
-        let stored = Stored::unpack(release, "alone")?;
+    for release in recorded()? {
+        let stored = Stored::unpack(&release, "alone")?;
+        let level = stored.description["feature_level"].as_u64();
+        let level = level.unwrap_or(OLDEST_LEVEL.into());
         // The second start finds the migrated state.
         for _ in 0..2 {
             let _server = stored.start(1, &[])?;
             let status = stored.ready(1, 1).await?;
             ensure!(status["cluster_id"] == stored.description["cluster_id"]);
-            ensure!(status["feature_level"] == OLDEST_LEVEL, "{status}");
-            stored.check_exports(1, &[]).context(release)?;
+            ensure!(status["feature_level"] == level, "{status}");
+            let actions = status["upgrade_actions"].to_string();
+            let is_unfinished = level < u64::from(FEATURE_LEVEL);
+            ensure!(
+                actions.contains("finish-upgrade") == is_unfinished,
+                "{status}"
+            );
+            stored.check_exports(1, &[]).context(release.clone())?;
             stored.cli(1, "x509 mint -spiffeID spiffe://example.org/new")?;
         }
         let kept = stored.earlier_states(1)?;
-        ensure!(
-            kept.len() == usize::from(release != LAST_RELEASE),
-            "{kept:?}"
-        );
+        let is_migrated = OLDER_RELEASES.contains(&release.as_str());
+        ensure!(kept.len() == usize::from(is_migrated), "{kept:?}");
+        if stored.home.join("agent").exists() {
+            stored.check_agent_and_backups().await.context(release)?;
+        }
     }
     Ok(())
 }
@@ -342,9 +414,12 @@ async fn server_run_one_of_three_older_members_changes_nothing_and_recover_migra
         let mut positions = Vec::new();
         for node in 1..=3 {
             let before = stored.content(node)?;
-            let said = stored.refusal(node).await?;
-            for words in ["run version 0.5.0", "chancery cluster recover"] {
-                ensure!(said.contains(words), "{release}: {said}");
+            let validated = stored.local(node, "validate")?.output()?;
+            ensure!(!validated.status.success(), "{release}: node {node}");
+            for said in [text(&validated), stored.refusal(node).await?] {
+                for words in ["run version 0.5.0", "chancery cluster recover"] {
+                    ensure!(said.contains(words), "{release}: {said}");
+                }
             }
             let plan = text(&stored.local(node, "cluster recover")?.output()?);
             let (_, rest) = plan.split_once("log position is ").context(plan.clone())?;
@@ -364,19 +439,49 @@ async fn server_run_one_of_three_older_members_changes_nothing_and_recover_migra
 }
 
 #[tokio::test]
-async fn server_run_three_killed_members_of_the_last_release_agree() -> anyhow::Result<()> {
-    let stored = Stored::unpack(LAST_RELEASE, "three")?;
-    // Of these two, only the first can win the election. So no log entry is discarded.
-    let _first = [stored.start(1, &[])?, stored.start(2, &[])?];
-    let has_leader = || async {
-        Ok(stored.cli(1, "cluster status")?["leader"]
-            .as_str()
-            .map(drop))
-    };
-    eventually("a leader", LIMIT, has_leader).await?;
-    let _third = stored.start(3, &[])?;
-    stored.ready(1, 3).await?;
-    (1..=3).try_for_each(|node| stored.check_exports(node, &[]))
+async fn server_run_three_killed_members_of_the_last_release_or_later_agree() -> anyhow::Result<()>
+{
+    for release in recorded()? {
+        if OLDER_RELEASES.contains(&release.as_str()) {
+            continue;
+        }
+        let stored = Stored::unpack(&release, "three")?;
+        let ends = &stored.description["applied_and_last"];
+        let mut nodes = [1u16, 2, 3];
+        nodes.sort_by_key(|node| ends[usize::from(*node) - 1][1].as_u64());
+        let [shortest, other, longest] = nodes;
+        // Of these two, only the first can win the election. So no log entry is discarded.
+        let _first = [stored.start(longest, &[])?, stored.start(shortest, &[])?];
+        let has_leader = || async {
+            let status = stored.cli(longest, "cluster status")?;
+            Ok(status["leader"].as_str().map(drop))
+        };
+        eventually("a leader", LIMIT, has_leader).await?;
+        let _third = stored.start(other, &[])?;
+        stored.ready(longest, 3).await?;
+        (1..=3)
+            .try_for_each(|node| stored.check_exports(node, &[]))
+            .context(release)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn samples_of_this_version_and_all_earlier_releases_exist() -> anyhow::Result<()> {
+    let own = concat!(
+        env!("CARGO_PKG_VERSION_MAJOR"),
+        ".",
+        env!("CARGO_PKG_VERSION_MINOR"),
+        ".0"
+    );
+    let recorded = recorded()?;
+    for release in OLDER_RELEASES.into_iter().chain([LAST_RELEASE, own]) {
+        ensure!(
+            recorded.iter().any(|other| other == release),
+            "tests/samples lacks the archive of {release}; `make samples VERSION={release}` records it"
+        );
+    }
+    Ok(())
 }
 
 #[tokio::test]
@@ -410,7 +515,10 @@ async fn minimal_file_keeps_its_values_after_an_upgrade_a_join_and_a_restore() -
 
     drop((first, second));
     fs::remove_dir_all(stored.path(1, "data"))?;
-    run(stored.local(1, "backup restore")?.arg("-file").arg(backup))?;
+    run(stored
+        .local(1, "backup restore -acceptIncompleteLog")?
+        .arg("-file")
+        .arg(backup))?;
     let _restored = stored.start(1, &[])?;
     keeps_its_values(1, 1).await.map(drop)
 }
@@ -455,7 +563,10 @@ async fn minimal_file_of_a_new_cluster_must_name_its_keys_and_gets_the_safe_valu
 
     drop((first, second));
     fs::remove_dir_all(stored.path(1, "data"))?;
-    run(stored.local(1, "backup restore")?.arg("-file").arg(backup))?;
+    run(stored
+        .local(1, "backup restore -acceptIncompleteLog")?
+        .arg("-file")
+        .arg(backup))?;
     let _restored = stored.start(1, &[])?;
     has_safe_values(1, 1).await
 }
