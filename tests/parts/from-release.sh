@@ -9,29 +9,99 @@ build_release_packages() { # the commit, FOLDER
     programs=$(scripts/last-release "$1")
     git clone --quiet --shared --no-checkout . "$2/source"
     git -C "$2/source" checkout --quiet --detach "$(git rev-parse "$1")"
-    DEB_BUILD_OPTIONS=noautodbgsym DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 \
+    # That release cannot find out the packages of its libraries on a machine with a newer GCC beside Debian's.
+    LIBRARY_DEPENDS=libstdc++6 DEB_BUILD_OPTIONS=noautodbgsym DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 \
         CHANCERY_BIN_DIR=$programs OUT="$2/packages" VERSION=0.0.0 "$2/source/scripts/deb" >/dev/null
 }
 
-# Upgrades by the runbook. host-2 keeps the old agent.
+# Creates entries with the command line of a host, and appends each acknowledged ID to /root/written.
+start_writer() { # a host, the prefix of the IDs
+    install -m 0755 /dev/stdin "$(file_on "$1" /root/writer)" <<SCRIPT
+#!/bin/sh
+while sleep 0.5; do
+    id=$2/written-\$((number += 1))
+    ! chancery entry create -parentID $2/none -spiffeID \$id -selector unix:uid:1999 || echo \$id >>/root/written
+done
+SCRIPT
+    on "$1" touch written
+    on "$1" systemd-run --quiet --unit=writer --setenv=HOME=/root /root/writer
+}
+
+wait_for_write() { eventually "$1" "[ \$(wc -l <written) -gt $(on "$1" wc -l written | cut -d ' ' -f 1) ]"; }
+
+stop_writer() { # its host, the servers that must have its entries
+    local server
+    on "$1" systemctl stop writer
+    on "$1" cat written | sort >"$dir/written"
+    for server in "${@:2}"; do
+        on "$server" chancery entry show | grep -o 'spiffe://.*/written-[0-9]*' | sort >"$dir/stored"
+        [ -z "$(comm -23 "$dir/written" "$dir/stored")" ] || fail "$server lacks acknowledged entries of $1"
+    done
+    step "$1: $(wc -l <"$dir/written") acknowledged entries, none lost"
+}
+
+# A process on each host has several identities. Most programs use the first.
+fetch_identities='setpriv --reuid 1998 chancery-agent api fetch x509 | grep "^SPIFFE ID"'
+record_identities() {
+    local host n
+    for host in host-1 host-2; do
+        for n in 1 2 3 4; do
+            type_on laptop "chancery entry create -parentID $S/$host -spiffeID $S/several-$n -selector unix:uid:1998"
+        done
+        eventually "$host" "$fetch_identities >identities; [ \$(wc -l <identities) = 4 ]"
+    done
+}
+check_identities() {
+    local host
+    for host in host-1 host-2; do type_on "$host" "$fetch_identities | diff identities -"; done
+}
+
+# Upgrades by the runbook, while the old command line writes to both clusters. host-2 keeps the old agent.
 upgrade_from_release() {
-    local host level
+    local host
+    record_identities
+    start_writer laptop "$S"
+    start_writer payments-1 "$S/payments"
     for host in "${members[@]}" payments-1; do
         step "upgrade of $host"
-        # Programs with the feature `faults` then raise the feature level without waiting ten minutes.
-        on "$host" sh -c 'echo CHANCERY_FAULT_LEVEL_OFFERED_MS=15000 >>/etc/default/chancery'
         cp "$PACKAGES"/packages/chancery_*.deb "$(file_on "$host" /root/chancery_new.deb)"
         follow "$host" upgrade 'apt install'
         type_on "$host" 'rm chancery_new.deb; chancery validate -config /etc/chancery/chancery.toml'
         follow "$host" upgrade 'systemctl restart'
         has_voters 3
-        eventually laptop "chancery entry create -parentID $S/host-1 -spiffeID $S/upgraded-$host -selector unix:uid:1999"
+        wait_for_write laptop
+        wait_for_write payments-1
+        check_identities
     done
-    for host in laptop host-1 host-3; do install_package "$PACKAGES" "$host"; done
-    for host in host-1 host-3; do type_on "$host" 'systemctl restart chancery-agent'; done
+    for host in host-1 host-3; do
+        install_package "$PACKAGES" "$host"
+        follow "$host" upgrade 'chancery-agent validate'
+    done
+    eventually host-1 'chancery-agent healthcheck'
+    check_identities
 
-    level=$(sed -n 's/^| \([0-9]*\) | .*/\1/p' docs/runbooks/upgrade.md | tail -n 1)
     for host in node-1 payments-1; do
-        WAIT=900 eventually "$host" "chancery cluster status -output json | grep -E '\"feature_level\": ?$level\b'"
+        type_on "$host" 'chancery status | grep "^Upgrade .*finish-upgrade"'
+        eventually "$host" 'chancery cluster finish-upgrade'
     done
+    wait_for_write laptop
+    stop_writer laptop "${members[@]}"
+    stop_writer payments-1 payments-1
+    install_package "$PACKAGES" laptop
+
+    # Without a terminal and without -recoveryKeyFile, version 0.5.0 wrote the key to this file.
+    type_on node-1 'cp first.recovery-key /etc/credstore/chancery.recovery-key'
+    eventually node-1 'chancery status >status; grep "still has /etc/credstore/chancery.recovery-key" status'
+    type_on node-1 'rm /etc/credstore/chancery.recovery-key'
+}
+
+# The last release gave each server with keys in files a root of its own.
+do_one_root() {
+    local first=${members[0]} retire='chancery rotate -retire -wait 30s'
+    type_on "$first" '[ "$(chancery bundle show | grep -c BEGIN)" = 3 ]'
+    type_on "$first" "$(block guides/keys 'migrate shared')"
+    # A restarted server no longer knows who holds its SVIDs, so the runbook offers -force. Hosts are always waited for.
+    eventually "$first" "$retire 2>why ||
+        { cat why; ! grep -E '^  .*(offline hosts|these hold).*/host-' why && grep -E 'not recorded|department' why && $retire -force; }"
+    eventually "$first" '[ "$(chancery bundle show | grep -c BEGIN)" = 1 ]'
 }

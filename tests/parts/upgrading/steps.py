@@ -45,7 +45,7 @@ class Upgrade:
         self.start()
         self.upgrade_and_go_back()
         for cluster in self.clusters if first == "root" else reversed(self.clusters):
-            self.upgrade_again(cluster, skip_level)
+            self.upgrade_again(cluster, skip_level, by_command=cluster.name != first)
         if skip_level:
             say("skipped: the feature level, new features, and the old program's refusal to start")
         else:
@@ -107,16 +107,33 @@ class Upgrade:
         self.restart_agents(self.old)
         self.check("old servers again")
 
-    def upgrade_again(self, cluster: Cluster, skip_level: bool) -> None:
-        if not skip_level:
+    def upgrade_again(self, cluster: Cluster, skip_level: bool, by_command: bool) -> None:
+        """The feature level rises by itself, or by `finish-upgrade`."""
+        if not skip_level and not by_command:
             for node in cluster.nodes:
                 node.environment |= SHORT_LEVEL_DELAY
         self.roll(cluster, self.new)
         if not skip_level:
             say(f"waiting for the feature level of the {cluster.name} cluster")
+            if by_command:
+                until("`finish-upgrade`", partial(cluster.nodes[0].call, "cluster finish-upgrade"))
             until("the highest feature level", lambda: cluster.level() == self.new_level, 900)
+            self.check_upgrade_actions()
+            if cluster is self.root:
+                # The changelog's action for hosts that share a name, as the downstream servers do.
+                cluster.nodes[0].call("host group downstream")
         self.restart_agents(self.new)
         self.check(", ".join(f"{each.name} {each.nodes[0].version.name} at level {each.level()}" for each in self.clusters))
+
+    def check_upgrade_actions(self) -> None:
+        """At the new level, the root names its downstream cluster for as long as that is old."""
+
+        def is_named() -> bool:
+            return "/downstream/server" in str(self.root.nodes[0].json("status").get("upgrade_actions"))
+
+        if self.root.level() == self.new_level:
+            is_old = self.downstream.nodes[0].version == self.old
+            until("the upgrade action for the downstream cluster", lambda: is_named() == is_old)
 
     @property
     def new_level(self) -> int:
@@ -195,10 +212,12 @@ class Upgrade:
         for node in nodes[1:]:
             node.start(version)
         self.root.wait_until_ready()
-        self.writers[0].expected = set(self.in_backup)
+        # `apply` has pruned these after the backup. Only the new version repeats such deletions.
+        pruned = {path for path in self.in_backup if path.startswith("/mixed/")}
+        back = pruned & nodes[0].entries()
+        require(back == (pruned if version == self.old else set()), f"of the pruned entries {sorted(pruned)}, the restore has {sorted(back)}")
+        self.writers[0].expected = self.in_backup - pruned
         self.check_acknowledged(self.writers[0])
-        # The next `apply` prunes these.
-        self.writers[0].expected -= {path for path in self.in_backup if path.startswith("/mixed/")}
         for workload in self.workloads:
             until(f"SVIDs for the {workload.name}", workload.resume)
         for client in self.clients:
@@ -284,8 +303,10 @@ class Upgrade:
             require(found == set(paths.values()), f"after `apply` by the {client.name} command line, {node.name} has {sorted(found)}")
 
     def check_new_hosts(self, cluster: Cluster) -> None:
-        """An agent of each version attests with a join token, and serves an SVID."""
+        """An agent of each version attests with a join token, and serves an SVID. It is evicted, or it would count as silent."""
+        node = cluster.nodes[0]
         for version in (self.old, self.new):
+            earlier = node.agents()
             agent = Agent(cluster, f"late-{next(self.numbers)}", version)
             workload = Workload(agent, version, self.root.bundle)
             workload.register(workload.spiffe_id)
@@ -293,6 +314,8 @@ class Upgrade:
                 agent.restart(version)
             finally:
                 agent.stop()
+            (path,) = node.agents() - earlier
+            node.call("agent evict -spiffeID", DOMAIN + path)
 
     def check_lock(self, workload: Workload) -> None:
         """A lock at the root takes an identity from a workload, whatever its cluster and the version of its agent."""
