@@ -1,6 +1,5 @@
 """Runs deploy/load-job.yaml with the commands of docs/guides/load.md, but shorter and with less CPU."""
 
-import re
 from pathlib import Path
 
 from cluster import DIR, get
@@ -12,6 +11,6 @@ def load_job() -> None:
     (DIR / "load-job.yaml").write_text(manifest)
     tag = get("-n chancery pod chancery-server-0")["spec"]["containers"][0]["image"].rpartition(":")[2]
     script = examples("guides/load.md", "sh", "**In Kubernetes**")[0].replace("deploy/load-job.yaml", "load-job.yaml").replace("+3 min", "+45 sec")
-    script = re.sub(r"registry.example.org/chancery-load:[0-9.]+", f"localhost/chancery-load:{tag}", script)
+    script = script.replace("registry.example.org/chancery-load:VERSION", f"localhost/chancery-load:{tag}")
     print(Release("chancery-load").shell(script.replace("-n chancery-load", "--namespace=chancery-load")), end="")
     assert list((DIR / "results").iterdir())

@@ -154,6 +154,10 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     // Of the upgrade, only the installation is missing: this host has no packages.
     // `tests/parts/packages` upgrades servers with them.
     pages.block("upgrade.md", "apt install")?;
+    // `tests/parts/runbooks` runs this one on hosts.
+    pages.block("upgrade.md", "chancery-agent validate")?;
+    // It builds an older release, which takes hours.
+    pages.block("upgrade.md", "git worktree add")?;
     let restart = pages.block("upgrade.md", "systemctl restart chancery")?;
     for server in [&one, &two, &three] {
         // From now on the servers find each other by the list of peers, without tokens.
