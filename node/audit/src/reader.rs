@@ -92,6 +92,7 @@ impl Reader {
             checkpoints: of_members(&directory),
             downstream: downstream.map(message).collect(),
             copies: Vec::new(),
+            lost: Vec::new(),
         }
     }
 

@@ -45,6 +45,29 @@ lost_servers() {
     prints 'minted_x509_svid on node 3' at 5 audit trace svid/svid.pem
 }
 
+older_disk() {
+    first
+    two_more
+    verifies 3 before
+    stop 3
+    cp -a 3 snapshot
+    start 3
+    eventually verifies 3 payroll
+    cp svid/svid.pem payroll.pem
+    eventually has_copy 1 payroll.pem
+    lose 3
+    mv snapshot 3
+    start 3
+    eventually verifies 3 after
+    eventually has_copy 1 svid/svid.pem
+
+    eventually prints 'minted_x509_svid on node 3' at 2 audit trace payroll.pem
+    eventually prints 'node 3, issuance log: the server has lost events.*copy on node 1' at 2 audit search -event minted_x509_svid
+    [ "$(grep -oE " id=$S/[a-z]+" out | tr -d '\n')" = " id=$S/before id=$S/payroll id=$S/after" ]
+    eventually prints "$S/payroll" at 2 audit export -log issuance -cursor cursor
+    lacks "$S/payroll" at 2 audit export -log issuance -cursor cursor
+}
+
 stop_right_after_signing() {
     first
     two_more

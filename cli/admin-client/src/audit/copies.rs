@@ -1,11 +1,13 @@
-//! The copies that servers keep of each other's logs. They stand in for a node that is gone or does not answer.
+//! The copies that servers keep of each other's logs. They stand in for a node that is gone, does not answer, or
+//! has lost events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chancery_api::chancery::audit::v1 as api;
 use chancery_api::chancery::audit::v1::audit_client::AuditClient;
-use chancery_audit_log::{LogName, Timestamp, Writer};
+use chancery_audit_log::read::Position;
+use chancery_audit_log::{LogName, SegmentName, Timestamp, Writer};
 use chancery_base::environment::Stopwatch;
 
 use crate::channel::Channel;
@@ -19,7 +21,39 @@ const LIST_KEPT_FOR: Duration = Duration::from_secs(10);
 #[derive(Clone, Default)]
 pub(super) struct Copies {
     by_log: BTreeMap<(u64, LogName), api::LogCopy>,
+    lost: Vec<Lost>,
     listed: Option<Stopwatch>,
+}
+
+/// Events that only a copy has.
+#[derive(Clone)]
+pub(super) struct Lost {
+    pub(super) node: u64,
+    pub(super) log: LogName,
+    /// Has only the holder and the writer.
+    pub(super) copy: api::LogCopy,
+    pub(super) from: Position,
+    pub(super) end: Position,
+}
+
+impl Lost {
+    fn parse(events: api::LostEvents) -> Option<Self> {
+        let position = |api::Position { segment, index }| {
+            let segment = SegmentName::parse(&segment)?;
+            Some(Position { segment, index })
+        };
+        Some(Self {
+            node: Writer::parse(&events.writer)?.node,
+            log: LogName::parse(&events.log)?,
+            from: position(events.from?)?,
+            end: position(events.end?)?,
+            copy: api::LogCopy {
+                holder_id: events.holder_id,
+                writer: events.writer,
+                ..api::LogCopy::default()
+            },
+        })
+    }
 }
 
 impl Copies {
@@ -44,7 +78,8 @@ impl Copies {
             );
             Some((key, copy))
         };
-        let copies = session.call(call).await?.copies;
+        let api::GetCheckpointsResponse { copies, lost, .. } = session.call(call).await?;
+        self.lost = lost.into_iter().filter_map(Lost::parse).collect();
         self.by_log = copies.into_iter().filter_map(keyed).collect();
         self.listed = Some(Stopwatch::start());
         Ok(())
@@ -52,6 +87,10 @@ impl Copies {
 
     pub(super) fn of(&self, node: u64, log: LogName) -> Option<&api::LogCopy> {
         self.by_log.get(&(node, log))
+    }
+
+    pub(super) fn lost(&self) -> &[Lost] {
+        &self.lost
     }
 
     /// The nodes of which there is a copy.

@@ -74,6 +74,8 @@ struct Stream {
     log: LogName,
     /// Another server's copy, which is read in place of a node's own log.
     copy: Option<api::LogCopy>,
+    /// The stream has only events that the node has lost, and they end here.
+    lost_until: Option<Position>,
 }
 
 /// Events that are being read.
@@ -176,7 +178,10 @@ impl Reading {
             Some(client) => {
                 let cluster = checkpoints(session, client).await?;
                 self.former_nodes = cluster.former_nodes;
-                if !self.former_nodes.is_empty() || !self.failed.is_empty() {
+                if start == Start::Oldest
+                    || !self.former_nodes.is_empty()
+                    || !self.failed.is_empty()
+                {
                     self.copies.refresh(session, client).await?;
                 }
                 let mut nodes = cluster.node_ids;
@@ -212,8 +217,25 @@ impl Reading {
                     Holder::Directory(path) => path.join(log.as_str()).display().to_string(),
                 };
                 let holder = holder.clone();
-                let stream = Stream { holder, log, copy };
+                let stream = Stream {
+                    holder,
+                    log,
+                    copy,
+                    lost_until: None,
+                };
                 self.streams.insert(self.merge.open(&name, start), stream);
+            }
+        }
+        for lost in self.copies.lost() {
+            if start == Start::Oldest && logs.contains(&lost.log) {
+                let stream = Stream {
+                    holder: Holder::Node(lost.node),
+                    log: lost.log,
+                    copy: Some(lost.copy.clone()),
+                    lost_until: Some(lost.end),
+                };
+                let number = self.merge.open_lost(lost.node, lost.log, lost.from);
+                self.streams.insert(number, stream);
             }
         }
         Ok(())
@@ -290,7 +312,9 @@ impl Reading {
         stream: &Stream,
         start: Start,
     ) -> impl Future<Output = Result<Page, Status>> + use<> {
-        let Stream { holder, log, copy } = stream.clone();
+        let Stream {
+            holder, log, copy, ..
+        } = stream.clone();
         let filter = self.filter.clone();
         let client = self.client.clone();
         async move {
@@ -327,10 +351,26 @@ impl Reading {
         number: usize,
         page: Result<Page, Status>,
     ) -> Result<(), CliError> {
-        let Stream { holder, log, copy } = self.streams[&number].clone();
+        let Stream {
+            holder,
+            log,
+            copy,
+            lost_until,
+        } = self.streams[&number].clone();
         let mut warnings = Vec::new();
         match page {
             Ok(mut page) => {
+                if let Some((end, copy)) = lost_until.zip(copy.as_ref()) {
+                    if page.next >= Some(end) {
+                        (page.next, page.has_more) = (Some(end), false);
+                    }
+                    if !page.records.is_empty() {
+                        page.warnings.push(format!(
+                            "the server has lost events, as after a restore of its disk; they come from the copy on node {}, which can lack the last ones",
+                            copy.holder_id
+                        ));
+                    }
+                }
                 let placed = |text| format!("{holder}, {log} log: {text}");
                 warnings.extend(page.warnings.drain(..).map(placed));
                 if page.records.iter().any(|record| record.is_unsigned) {
@@ -373,7 +413,15 @@ impl Reading {
                             copy.holder_id
                         ));
                         let copy = Some(copy);
-                        self.streams.insert(number, Stream { holder, log, copy });
+                        self.streams.insert(
+                            number,
+                            Stream {
+                                holder,
+                                log,
+                                copy,
+                                lost_until,
+                            },
+                        );
                     }
                     None => self.merge.skip(number),
                 }

@@ -5,6 +5,7 @@
 //! the server that wrote a log cannot delete from its copy.
 
 mod keep;
+mod lost;
 mod retention;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use self::keep::Copies;
+pub use self::lost::{Lost, lost};
 pub use self::retention::Role;
 use crate::archive::{self, Piece, Wanted, parts};
 use crate::layout::{SegmentDir, writers};
@@ -133,7 +135,9 @@ pub fn page(
         let segment = next.segments[0];
         page.next = Some(Position { segment, index: 0 });
         page.has_more = true;
-        if filter.since.is_none_or(|since| since < segment.time()) {
+        if filter.since.is_none_or(|since| since < segment.time())
+            && lost::before_part(&parts, number + 1, log)?.is_none()
+        {
             let warning = format!("its copy lacks some events before {}", segment.time());
             page.warnings.push(warning);
         }

@@ -26,6 +26,8 @@ struct Stream {
     start: Start,
     records: VecDeque<Record>,
     has_more: bool,
+    /// Its node's own log lacks these events, and is read past them.
+    is_of_lost: bool,
 }
 
 impl Merge {
@@ -62,10 +64,20 @@ impl Merge {
                 start: resumed.map_or(start, Start::At),
                 records: VecDeque::new(),
                 has_more: true,
+                is_of_lost: false,
             });
             self.streams.len() - 1
         });
         self.streams[number].has_more = true;
+        number
+    }
+
+    /// As [`Merge::open`], for events that only a copy has. They begin at `from`.
+    pub fn open_lost(&mut self, node: u64, log: LogName, from: Position) -> usize {
+        let Position { segment, index } = from;
+        let name = format!("{}/{segment}/{index}", Self::stream_name(node, log));
+        let number = self.open(&name, Start::At(from));
+        self.streams[number].is_of_lost = true;
         number
     }
 
@@ -105,7 +117,7 @@ impl Merge {
             let heads = streams.filter_map(|(n, stream)| Some((stream.records.front()?.time, n)));
             let (_, number) = heads.min()?;
             let record = self.streams[number].records.pop_front()?;
-            let is_new = self.is_new(&record);
+            let is_new = self.is_new(&record, self.streams[number].is_of_lost);
             self.advance(number, Some(record.end()));
             // An archive has a segment twice if its node has joined again under a new ID.
             for other in number + 1..self.streams.len() {
@@ -125,14 +137,14 @@ impl Merge {
         &self.cursor
     }
 
-    fn is_new(&mut self, record: &Record) -> bool {
+    fn is_new(&mut self, record: &Record, is_lost: bool) -> bool {
         let (writer, log) = (&record.origin.writer, record.origin.log);
         // A node that joined again under a new ID still has the segments of its old one.
         let read = self
             .cursor
             .positions
             .get(&Self::stream_name(writer.node, log));
-        if self.unsigned.is_none() && read.is_some_and(|read| record.end() <= *read) {
+        if self.unsigned.is_none() && !is_lost && read.is_some_and(|read| record.end() <= *read) {
             return false;
         }
         let Some(change) = record.change() else {

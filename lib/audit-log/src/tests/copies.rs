@@ -71,10 +71,40 @@ fn update_log_with_a_gap_is_searched_and_handed_on_whole() {
     for home in [&holder, &next] {
         let (count, warnings) = search(home, 2);
         assert_eq!((count, warnings.len()), (1_202, 1), "{warnings:?}");
+        assert!(copies::lost(home.path()).unwrap().is_empty());
         let [listed] = &copies::list(home.path()).unwrap()[..] else {
             panic!("one copy")
         };
         assert_eq!((listed.end.index, listed.last_event_at), (601, at(2 * DAY)));
+    }
+}
+
+#[test]
+fn lost_names_the_events_that_only_the_copy_has() {
+    for (deleted, kept) in [(1..1, None), (1..3, Some(601)), (0..3, Some(0))] {
+        let (node, holder) = (daily(2, 3), Home::new());
+        let mut copies = Copies::new(holder.path(), LOG);
+        copy(&mut copies, 2, &node, u64::MAX).unwrap();
+        let names = segments(&node.path().join("admin")).unwrap();
+        for segment in &node.segments()[deleted] {
+            std::fs::remove_dir_all(&segment.0).unwrap();
+        }
+        node.signed(2, LOG, 3 * DAY, &svids(1..601));
+        assert_eq!(copy(&mut copies, 2, &node, u64::MAX).unwrap(), 601);
+
+        let position = |number: usize, index| Position {
+            segment: names[number],
+            index,
+        };
+        let expected = kept.map(|index| copies::Lost {
+            writer: writer(2),
+            log: LOG,
+            from: position(0, index),
+            end: position(2, 601),
+        });
+        let found = copies::lost(holder.path()).unwrap();
+        assert_eq!(found, Vec::from_iter(expected));
+        assert_eq!(search(&holder, 2), (2_404, vec![]));
     }
 }
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 use chancery_api::chancery::audit::v1 as api;
 use chancery_api::chancery::audit::v1::audit_copies_client::AuditCopiesClient;
 use chancery_api::chancery::audit::v1::audit_copies_server::AuditCopies;
-use chancery_audit_log::copies::{self, LogCopy};
+use chancery_audit_log::copies::{self, LogCopy, Lost};
+use chancery_audit_log::read::Position;
 use chancery_audit_log::{LogName, SegmentName, Timestamp, Writer, writers};
 use chancery_cluster::server::PeerServer;
 use chancery_grpc_service::grpc_service;
@@ -46,8 +47,9 @@ impl AuditCopies for CopiesService {
 
 impl Reader {
     /// For each log of a member or a former member, the copy that reaches furthest among those of the members that
-    /// answer. A former member that has joined again needs none, because it still has its logs.
-    pub async fn best_copies(&self) -> Vec<api::LogCopy> {
+    /// answer. A former member that has joined again needs none, because it still has its logs. Also the events that
+    /// only a copy has.
+    pub async fn best_copies(&self) -> (Vec<api::LogCopy>, Vec<api::LostEvents>) {
         let ring = Ring::of(&self.state.local());
         let mut calls = JoinSet::new();
         for holder in ring.members().iter().copied() {
@@ -55,11 +57,12 @@ impl Reader {
             calls.spawn(async move { (holder, reader.copies_of(holder).await) });
         }
         let mut rejoined = BTreeSet::new();
-        let mut found = Vec::new();
+        let (mut found, mut lost) = (Vec::new(), Vec::new());
         for (holder, answer) in calls.join_all().await {
             // A search reports the members that do not answer.
             let answer = answer.unwrap_or_default();
             found.extend(parse_all(&answer).map(|copy| (copy, holder)));
+            lost.extend(parse_lost(&answer).map(|events| (events, holder)));
             rejoined.extend(answer.earlier_node_ids.into_iter().take(ITEMS_MAX));
         }
         found.retain(|(LogCopy { writer, .. }, _)| {
@@ -71,7 +74,21 @@ impl Reader {
             .iter()
             .map(|(copy, holder)| ((copy.writer.node, copy.log), message(copy, *holder)))
             .collect();
-        best.into_values().collect()
+        lost.retain(|(Lost { writer, .. }, _)| {
+            ring.is_member(writer) || ring.is_former_member(writer)
+        });
+        lost.sort_by_key(|(events, holder)| (events.end, *holder));
+        let longest: BTreeMap<_, _> = lost
+            .iter()
+            .map(|(events, holder)| {
+                let key = (events.writer.node, events.log, events.from);
+                (key, lost_message(events, *holder))
+            })
+            .collect();
+        (
+            best.into_values().collect(),
+            longest.into_values().collect(),
+        )
     }
 
     /// The copies that a member keeps. One of 0.5.0 has none.
@@ -106,7 +123,10 @@ impl Reader {
             let copies = copies.iter().take(ITEMS_MAX);
             let own = writers(directory, LogName::Admin).unwrap_or_default();
             let earlier = own.into_iter().map(|writer| writer.node);
+            let lost = copies::lost(directory)?;
+            let lost = lost.iter().take(ITEMS_MAX);
             Ok(api::ListOwnCopiesResponse {
+                lost: lost.map(|events| lost_message(events, me)).collect(),
                 copies: copies.map(|copy| message(copy, me)).collect(),
                 earlier_node_ids: earlier.filter(|node| *node != me).take(ITEMS_MAX).collect(),
             })
@@ -128,16 +148,39 @@ pub(super) fn parse_all(answer: &api::ListOwnCopiesResponse) -> impl Iterator<It
     })
 }
 
+fn parse_lost(answer: &api::ListOwnCopiesResponse) -> impl Iterator<Item = Lost> {
+    answer.lost.iter().take(ITEMS_MAX).filter_map(|events| {
+        Some(Lost {
+            writer: Writer::parse(&events.writer)?,
+            log: LogName::parse(&events.log).filter(|log| copies::LOGS.contains(log))?,
+            from: position(events.from.clone()?).ok()?,
+            end: position(events.end.clone()?).ok()?,
+        })
+    })
+}
+
+fn lost_message(events: &Lost, holder_id: u64) -> api::LostEvents {
+    api::LostEvents {
+        holder_id,
+        writer: events.writer.to_string(),
+        log: events.log.to_string(),
+        from: Some(position_message(events.from)),
+        end: Some(position_message(events.end)),
+    }
+}
+
+fn position_message(Position { segment, index }: Position) -> api::Position {
+    let segment = segment.to_string();
+    api::Position { segment, index }
+}
+
 fn message(copy: &LogCopy, holder_id: u64) -> api::LogCopy {
     api::LogCopy {
         holder_id,
         writer: copy.writer.to_string(),
         log: copy.log.to_string(),
         first_segment: copy.first.to_string(),
-        end: Some(api::Position {
-            segment: copy.end.segment.to_string(),
-            index: copy.end.index,
-        }),
+        end: Some(position_message(copy.end)),
         last_event_at: copy.last_event_at.micros(),
     }
 }
@@ -159,7 +202,7 @@ mod tests {
                 end: Some(api::Position { segment, index: 1 }),
                 ..api::LogCopy::default()
             };
-            let answer = api::ListOwnCopiesResponse { copies: vec![sent.clone()], earlier_node_ids: Vec::new() };
+            let answer = api::ListOwnCopiesResponse { copies: vec![sent.clone()], ..Default::default() };
             for copy in parse_all(&answer) {
                 prop_assert!(!cluster.is_empty() && !(cluster.clone() + &node).contains(['.', '/', '\\']));
                 prop_assert_eq!(&message(&copy, 0), &sent);

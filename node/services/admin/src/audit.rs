@@ -26,7 +26,7 @@ impl Audit for AuditService {
         let mut response = self.audit_reader.checkpoints();
         let sight = sight(&self.state, &request)?;
         if request.get_ref().with_copies {
-            response.copies = self.audit_reader.best_copies().await;
+            (response.copies, response.lost) = self.audit_reader.best_copies().await;
         }
         if !sight.is_whole() {
             (response.checkpoints, response.downstream) = (Vec::new(), Vec::new());

@@ -10,6 +10,11 @@ fn trace_after_servers_are_lost_one_by_one_finds_their_events() -> anyhow::Resul
 }
 
 #[test]
+fn search_after_a_disk_is_set_back_finds_the_lost_events_in_the_copy() -> anyhow::Result<()> {
+    run("older_disk")
+}
+
+#[test]
 fn stop_right_after_signing_waits_for_the_copy() -> anyhow::Result<()> {
     run("stop_right_after_signing")
 }
