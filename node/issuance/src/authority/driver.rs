@@ -6,7 +6,8 @@ mod offline;
 mod report;
 mod unusable;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chancery_base::environment::{self, Stopwatch};
@@ -80,8 +81,10 @@ pub struct Driver {
     settings: AuthoritySettings,
     upstream_tasks: Option<UpstreamTasks>,
     unusable_keys: UnusableKeys,
+    /// As in [`PlanInput`].
+    failed_epochs: Arc<Mutex<BTreeMap<String, u64>>>,
     /// Held while this node creates a signing request.
-    requesting: std::sync::Arc<tokio::sync::Mutex<()>>,
+    requesting: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// A step failed; it is planned again.
@@ -131,7 +134,8 @@ impl Driver {
             settings,
             upstream_tasks,
             unusable_keys: UnusableKeys::default(),
-            requesting: std::sync::Arc::default(),
+            failed_epochs: Arc::default(),
+            requesting: Arc::default(),
         }
     }
 
@@ -361,6 +365,8 @@ impl Driver {
             .map(|a| a.id.clone())
             .collect();
         let offline = self.offline_ca().is_some() && !plan::has_own_roots(authorities.iter());
+        let time = consensus.cluster_time(directory.cluster());
+        let rotation = directory.rotations().open();
         let input = PlanInput {
             offline,
             of_past_epoch,
@@ -381,7 +387,9 @@ impl Driver {
                 .as_ref()
                 .is_some_and(UpstreamTasks::is_unavailable),
             now,
-            time: consensus.cluster_time(directory.cluster()),
+            time,
+            rotation_for: rotation.map(|open| (time.running().0 - open.running_ms) / 1_000),
+            failed_epochs: chancery_base::lock(&self.failed_epochs).clone(),
             up_for: whole_seconds(clock.boottime().saturating_sub(started)),
             scope_for: whole_seconds(clock.boottime().saturating_sub(moved)),
             authorities,
@@ -420,6 +428,10 @@ impl Driver {
                     let why = chancery_base::errors::chain(error);
                     self.ca_keys
                         .set_creation_failed(&intent.slot, intent.epoch, why);
+                }
+                if let Err(StepError::Key(_)) = made {
+                    chancery_base::lock(&self.failed_epochs)
+                        .insert(intent.slot.clone(), intent.epoch);
                 }
                 if let Err(StepError::Unfit(_)) = made {
                     self.abandon(&intent.slot, intent.epoch).await?;

@@ -7,7 +7,7 @@
 //! A sixth of the lifetime before (7 days at most), the successor becomes active, if every recently
 //! seen member has proved that it can use the key, and agents had time to receive the bundle. A day
 //! after its expiry an authority is removed. The leader creates shared keys. If it does not,
-//! another node does.
+//! or cannot write their files, another node does.
 //!
 //! The scope decides whether nodes share authorities or have their own (`scope_change`). After a change of
 //! scope, and for an authority that is to be replaced, a successor is created at once. The leader's planner of
@@ -35,7 +35,7 @@ mod scope_change_tests;
 mod tests;
 mod thresholds;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_raft_store::command::AuthorityName;
 use chancery_raft_store::model::{
@@ -94,6 +94,10 @@ pub struct PlanInput {
     pub up_for: i64,
     /// Seconds since this node saw the last change of scope; at most `up_for`.
     pub scope_for: i64,
+    /// Seconds since the open rotation began.
+    pub rotation_for: Option<i64>,
+    /// By slot: the epoch of the last key that this node has failed to create.
+    pub failed_epochs: BTreeMap<String, u64>,
     /// Every authority.
     pub authorities: Vec<Authority>,
     /// Intents of the relevant slots, open or closed.
@@ -531,9 +535,10 @@ impl<'a> Slot<'a> {
         if let Some(open) = open {
             let waited = input.now - open.recorded_at;
             if open.node_id == input.me {
-                // Another node may reach the upstream CA.
+                // Another node may reach the upstream CA, or have a disk that works.
                 let leaves_it = input.is_barred
-                    || input.upstream_away && self.shared && waited > patience(self.last);
+                    || (input.upstream_away && self.shared || self.has_failed())
+                        && waited > patience(self.last);
                 return Some(if leaves_it {
                     Step::Abandon {
                         slot,
@@ -570,14 +575,34 @@ impl<'a> Slot<'a> {
                 .is_some_and(Authority::is_to_be_replaced);
         let able = !input.is_barred
             && (!self.shared || can_create_shared(input.scope, input.token, input.copies));
-        // A node that cannot reach the upstream CA lets the others try first, but they go only by the schedule.
-        let steps_back = self.shared && input.upstream_away && is_scheduled;
+        // It lets the others try first only if they will: by the schedule, or in a rotation.
+        let steps_back = self.shared && input.upstream_away && is_scheduled
+            || self.has_failed() && (is_scheduled || self.rotation_for().is_some());
         let mine = self.in_charge() && !steps_back || self.is_left_to_others();
         (mine && able && is_time && self.next().is_none()).then(|| Step::Begin {
             kind: self.kind,
             slot,
             epoch: self.intent.map_or(0, |i| i.epoch) + 1,
         })
+    }
+
+    /// Whether this node has failed to write a key file since the slot's last authority was created, and another
+    /// node could try. A token is left out: all nodes may use the same one, and each attempt can leave a key in it.
+    fn has_failed(&self) -> bool {
+        let input = self.input;
+        let failed = input.failed_epochs.get(&self.name);
+        let mut present = input.members.seen_within(PRESENT_WITHIN);
+        self.shared
+            && input.copies
+            && failed.is_some_and(|failed| self.all().all(|a| a.epoch < *failed))
+            && present.any(|id| id != input.me)
+    }
+
+    /// Seconds since a rotation began that replaces the active shared authority.
+    fn rotation_for(&self) -> Option<i64> {
+        let is_replaced = self.active().is_some_and(Authority::is_to_be_replaced);
+        let seconds = self.input.rotation_for;
+        seconds.filter(|_| is_replaced && self.shared && self.input.shared())
     }
 
     /// Cancels a key that was announced for a slot which is no longer used.
@@ -590,10 +615,10 @@ impl<'a> Slot<'a> {
     }
 
     /// Whether this node may create a key that the leader has not announced for a long time: the
-    /// leader's token may be unavailable. The reachable nodes try one after the other, by id.
+    /// leader's token or disk may have failed. The reachable nodes try one after the other, by id.
     fn is_left_to_others(&self) -> bool {
         let input = self.input;
-        let before = if input.upstream_away {
+        let before = if input.upstream_away || self.has_failed() {
             input.members.seen.range(..)
         } else {
             input.members.seen.range(..input.me)
@@ -603,7 +628,8 @@ impl<'a> Slot<'a> {
             .count();
         let turn = i64::try_from(before).unwrap_or(i64::MAX);
         let wait = patience(self.last).saturating_add(turn.saturating_mul(PRESENT_WITHIN));
-        let due = self.active().map_or(0, prepare_at);
+        let asked = self.rotation_for().map_or(i64::MAX, |ago| input.now - ago);
+        let due = self.active().map_or(0, prepare_at).min(asked);
         let closed = self.intent.map_or(0, |intent| intent.recorded_at);
         input.scope_for >= wait && input.now.saturating_sub(wait) >= due.max(closed)
     }

@@ -315,6 +315,8 @@ impl Cluster {
             kinds: KINDS.to_vec(),
             upstream: false,
             upstream_away: false,
+            rotation_for: None,
+            failed_epochs: std::collections::BTreeMap::new(),
             of_past_epoch: BTreeSet::new(),
             now: self.now,
             time: chancery_raft_store::model::ClusterTime::steady(self.now * 1_000),

@@ -512,6 +512,55 @@ fn plan_upstream_unreachable_leaves_key_to_others() {
     assert!(matches!(x509(&s)[..], [Step::Make { .. }]));
 }
 
+/// A rotation has run for so many seconds in a cluster with keys in files, and node 1 has announced its key at once.
+fn rotating(seconds: i64) -> PlanInput {
+    let mut s = late(LIFE - 100);
+    (s.scope, s.token, s.copies) = (AuthorityScope::Copied, false, true);
+    let active = &mut s.authorities[0];
+    (active.slot, active.backend) = ("x509".into(), "disk".into());
+    active.compromised = true;
+    s.rotation_for = Some(seconds);
+    s.intents = vec![intent(1, 1, NOW - seconds)];
+    s
+}
+
+#[test]
+fn plan_key_file_cannot_be_written_leaves_key_to_others() {
+    let failing = |seconds| PlanInput {
+        failed_epochs: [("x509".to_owned(), 1)].into(),
+        ..rotating(seconds)
+    };
+    assert!(matches!(x509(&failing(30))[..], [Step::Make { .. }]));
+    assert!(matches!(x509(&failing(31))[..], [Step::Abandon { .. }]));
+    let mut alone = failing(31);
+    alone.members.seen = [(1, 0), (2, 60)].into();
+    assert!(matches!(x509(&alone)[..], [Step::Make { .. }]));
+
+    // It tries again after the others.
+    for (seconds, expected) in [(44, vec![]), (45, vec![begin(2)])] {
+        let mut s = failing(seconds);
+        s.intents[0].node_id = 0;
+        assert_eq!(x509(&s), expected);
+    }
+    // The failure is forgotten once the slot has a newer authority.
+    let mut s = failing(0);
+    s.authorities[0].epoch = 2;
+    s.intents = vec![intent(0, 2, NOW)];
+    assert_eq!(x509(&s), [begin(3)]);
+}
+
+#[test]
+fn plan_rotation_without_a_key_of_the_leader_others_begin_in_turn() {
+    let begins = |me, seconds| {
+        let mut s = rotating(seconds);
+        (s.me, s.leader) = (me, false);
+        s.intents = vec![intent(0, 1, NOW - 1_000)];
+        x509(&s) == [begin(2)]
+    };
+    assert_eq!([34, 35].map(|seconds| begins(2, seconds)), [false, true]);
+    assert_eq!([39, 40].map(|seconds| begins(3, seconds)), [false, true]);
+}
+
 #[test]
 fn stalled_successor_missing_or_unproved_for_a_minute_is_reported() {
     let missing = |s: &PlanInput| stalled(s, AuthorityKind::X509).map(|late| late.missing);
