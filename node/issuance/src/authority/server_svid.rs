@@ -15,7 +15,7 @@ use std::time::Duration;
 use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::authorities::SERVER_SVID_RENEWAL_FAILING;
-use chancery_raft_store::model::{Authority, AuthorityKind, IssuanceMode};
+use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, IssuanceMode};
 use chancery_raft_store::{ChangeKind, Directory};
 use chancery_transport::{ServerIdentity, TlsState};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -144,9 +144,13 @@ pub async fn keep_server_svid(
             () = issuer.another_usable() => {}
         }
         let current = served.get();
-        if current.as_ref().is_some_and(|c| !c.is_valid(issuer.now())) {
+        let is_useless = |c: &Current| {
+            !c.is_valid(issuer.now())
+                || is_revoked(&state, &c.source.authority_id) && issuer.svid_authority().is_none()
+        };
+        if current.as_ref().is_some_and(is_useless) {
             // With an SVID that has expired or is not valid yet, agents would fail with a less
-            // clear error.
+            // clear error. SPIRE's agent exits if the root is revoked.
             tls.set_identity(None);
             served.set(None);
         }
@@ -253,6 +257,10 @@ impl Renewal<'_> {
 fn find<'a>(directory: &'a Directory, id: &str) -> Option<&'a Authority> {
     let mut all = directory.authorities_of(AuthorityKind::X509);
     all.find(|a| a.id == id).map(|a| &**a)
+}
+
+fn is_revoked(state: &StateHandle, id: &str) -> bool {
+    find(&state.local(), id).is_some_and(|a| a.status() == AuthorityStatus::Revoked)
 }
 
 /// Whether an authority, or the upstream root that it leads to, is tainted.

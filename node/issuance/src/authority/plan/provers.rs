@@ -48,6 +48,12 @@ impl Provers {
         missing
     }
 
+    /// Whether a majority of the voters has signed with the key of a shared authority.
+    pub fn is_proved_by_majority(&self, authority: &Authority) -> bool {
+        let proved = |id: &&u64| authority.proved_by.contains(id);
+        authority.node_id == 0 && 2 * self.voters.iter().filter(proved).count() > self.voters.len()
+    }
+
     /// The voters without a copy of the key, unless a majority has one. It must survive what the cluster survives.
     pub fn missing_copies(&self, authority: &Authority) -> BTreeSet<u64> {
         let lacks = |id: &u64| authority.is_copied() && !authority.proved_by.contains(id);
