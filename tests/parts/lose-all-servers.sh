@@ -71,7 +71,7 @@ restore_on() { # a host, the cluster's name
     cp "$dir/chancery.age" "$(file_on "$1" /root)"
     cp "$dir/$2.recovery-key" "$(file_on "$1" /root/recovery-key)"
     follow "$1" back-up-and-restore 'backup verify'
-    follow "$1" back-up-and-restore 'init -restore'
+    follow "$1" back-up-and-restore 'init -restore' 's/$/ -acceptIncompleteLog/'
     grep -q 'Hosts will trust this server' "$dir/output" || fail "$(cat "$dir/output")"
     on "$1" rm recovery-key
 }

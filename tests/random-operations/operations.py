@@ -114,7 +114,7 @@ class Operations:
             server.stop()
         for server in others if recovers else self.root.servers:
             self.persist(server.run, "cluster", "rejoin", "-config", server.config, "-yes")
-        command = ["cluster", "recover", "-yes"] if recovers else ["backup", "restore", "-file", backup]
+        command = ["cluster", "recover", "-yes"] if recovers else ["backup", "restore", "-file", backup, "-acceptIncompleteLog"]
         self.world.note(f"  {' '.join(command[:2])} on {first}")
         self.persist(lambda: first.run(*command, "-config", first.config))
         first.start()

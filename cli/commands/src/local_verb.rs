@@ -235,7 +235,7 @@ pub struct RestoreFlags {
     /// Undoes only the changes of this actor, as `audit search` shows it
     #[arg(long = "undoActor", value_name = "ACTOR")]
     pub undo_actor: Option<String>,
-    /// Continues although later events cannot be read or verified, and applies the others. What those events took away is then back
+    /// Continues although later events are missing, unreadable or not verified, and applies the others. What those events took away is then back
     #[arg(long = "acceptIncompleteLog")]
     pub accept_incomplete_log: bool,
     /// Continues even without a key for a root that hosts trust. Every host must then join again

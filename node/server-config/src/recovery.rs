@@ -62,7 +62,7 @@ pub(super) fn read(file: &mut ConfigFile, cluster: &Cluster) -> Option<Recovery>
         "If the recovery key was replaced after the backup: file with the current key, as `init -restore -newRecoveryKeyFile`. The file must exist.");
     let stolen_cluster = file.optional("recovery.stolen_cluster", text(64), "none", "Continues although the cluster with this ID still runs, as `init -restore -stolenCluster` does.");
     let accept_incomplete_log = file.or("recovery.accept_incomplete_log", boolean(), "false",
-        "Continues although later events cannot be read or verified, as `init -restore -acceptIncompleteLog` does.");
+        "Continues although later events are missing, unreadable or not verified, as `init -restore -acceptIncompleteLog` does.");
     let accept_new_roots = file.or("recovery.accept_new_roots", boolean(), "false", "Continues without a key for a root that hosts trust, as `init -restore -acceptNewRoots` does.");
     let undo_from = file.optional("recovery.undo_from", time(), "none", "Undoes the changes from this time on, as `init -restore -undoFrom` does.");
     let undo_until = file.optional("recovery.undo_until", time(), "none", "The same as `-undoUntil`.");

@@ -76,6 +76,8 @@ pub(super) struct Sent {
     pub(super) own: AdminLogs,
     /// Those of the clusters in the object store that may have continued it.
     pub(super) of_later_clusters: AdminLogs,
+    /// An object store has its cluster's log, so `own` does not end with the backup.
+    pub(super) is_from_store: bool,
     /// What could not be read in the store.
     pub(super) unread: Vec<String>,
 }

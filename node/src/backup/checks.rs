@@ -26,6 +26,12 @@ use super::roots::{self, Continuation, InToken};
 const REVOKED_ROOT: &str = "The backup's CA was revoked or declared stolen later, so it cannot sign again. A backup from after that \
     rotation avoids this. See \"If the backup's root was revoked\" in docs/runbooks/back-up-and-restore.md.";
 
+/// What to do if no log continues after the backup.
+const NO_LATER_LOG: &str = "Restore from the address of your object store, or add -auditArchive DIR with an archive or a copy of any \
+    server's audit directory (in [recovery]: audit_archive). If you have neither, take the newest backup of any server, add \
+    -acceptIncompleteLog (in [recovery]: accept_incomplete_log), and keep hosts away until you have repeated the later locks and \
+    deletions. See \"If you have no later audit log\" in docs/runbooks/back-up-and-restore.md.";
+
 /// What the operator has decided.
 #[derive(Clone, Default)]
 pub(crate) struct Options {
@@ -94,6 +100,8 @@ impl Options {
 /// The state that a new cluster would begin with.
 pub(crate) struct Candidate<'a> {
     pub(crate) baseline: Baseline<'a>,
+    /// Otherwise it is a survivor's, which ends where that server stopped.
+    pub(super) is_backup: bool,
     pub(crate) facts: Facts,
     pub(super) sent: &'a Sent,
     /// Where the backup's server had its audit log, if not in its data directory.
@@ -127,10 +135,10 @@ impl Candidate<'_> {
             self.sent,
             self.former_audit_directory,
         )?;
-        if options.purpose == Purpose::Replace
+        let needs_whole_log = options.purpose == Purpose::Replace
             && !options.skip_replay
-            && !options.accept_incomplete_log
-        {
+            && !options.accept_incomplete_log;
+        if needs_whole_log {
             replay.check_complete()?;
         }
         let made_s = self.baseline.at_ms / 1_000;
@@ -196,6 +204,12 @@ impl Candidate<'_> {
                 );
             }
         };
+        ensure!(
+            replay.has_later_log || !self.is_backup || !needs_whole_log,
+            "nothing was changed, because this restore has no audit log from after the backup, which is from {}. Hosts and people \
+             that were locked since then, and entries and roles that were deleted, would work again.\n{NO_LATER_LOG}",
+            rfc3339(made_s)
+        );
         replay.has_new_roots = continuation.is_none() && keys == KeptKeys::None;
         if let Some(Continuation::Untried(why)) = &continuation {
             replay.untried_keys = Some(why.clone());

@@ -141,6 +141,7 @@ pub(super) async fn fetch(
             .join(" ")
     })?;
     backup.logs.unread.extend(of_newer_key);
+    backup.logs.is_from_store = true;
     let index = backup.survey.applied.index;
     let newer = wanted.newer_key.iter().map(|key| (key, &others));
     for (key, objects) in [(key, &search.objects)].into_iter().chain(newer) {
@@ -210,6 +211,7 @@ pub(super) async fn later_logs(
     };
     add_later_clusters(&store, &objects, cluster_id, index, key.as_slice(), logs).await?;
     objects.retain(|one| one.name.cluster_id == cluster_id);
+    logs.is_from_store = objects.iter().any(|one| one.name.log_index >= index);
     let later = objects.iter().filter(|one| one.name.log_index > index);
     let Some(newest) = later.max_by_key(|one| one.stored_ms) else {
         return Ok(());

@@ -175,6 +175,7 @@ impl Recovery {
         };
         let candidate = Candidate {
             baseline,
+            is_backup: false,
             facts: Facts::of_survivor(survivor),
             sent: &logs,
             former_audit_directory: None,

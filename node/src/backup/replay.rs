@@ -39,6 +39,8 @@ const REFUSED_MAX: usize = 20;
 pub(crate) struct Replay {
     later: LaterChanges,
     is_skipped: bool,
+    /// It has read a log that continues after the state, from another source than the backup itself.
+    pub(super) has_later_log: bool,
     past_cluster_ids: Vec<String>,
     /// Those of the state after the replay.
     pub(crate) facts: Facts,
@@ -150,7 +152,9 @@ impl Replay {
             }
         }
         let has_revoked_roots = had_root && facts.signing_authorities(now).next().is_none();
+        let is_elsewhere = |directory: &PathBuf| !directory.starts_with(scratch.path());
         Ok(Self {
+            has_later_log: sent.is_from_store || later.continuing.iter().any(is_elsewhere),
             later,
             is_skipped: flags.skip_replay,
             past_cluster_ids: baseline.cluster.ids().cloned().collect(),

@@ -118,6 +118,7 @@ impl Backup {
         let record = self.record(options)?;
         let checked = Candidate {
             baseline,
+            is_backup: true,
             facts: self.facts.clone(),
             sent: &sent,
             former_audit_directory: former.map(Path::new),

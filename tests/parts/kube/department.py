@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from cluster import CHART, DIR, documented, failure, kubectl, run, until
-from recovery import blocks
+from recovery import blocks, restore_without_log
 from release import Release, examples, release
 from shapes import MAIN_GUIDE, NODE, Shape, mutual_tls, outside_host
 from upgrades import is_ready
@@ -124,7 +124,8 @@ def restore_parent(parent: Release, socket: Path) -> None:
     SHOP.check_handshakes()
     assert (at_host(), parent.kubectl("get configmap chancery-bundle -o jsonpath={.data}")) == (before, published)
 
-    parent.shell(blocks("CLUSTER=$(kubectl -n chancery get", "generic recovery-key", "BACKUP=chancery.age", "recovery.pod=0", "recovery.clusterID=,"))
+    prepare = blocks("CLUSTER=$(kubectl -n chancery get", "generic recovery-key", "BACKUP=chancery.age")
+    parent.shell(prepare + restore_without_log() + blocks("recovery.clusterID=,"))
     parent.chancery("agent allow-returns")
     assert "deleted" not in parent.chancery("entry show")
     until("SVID from the restored parent", lambda: run("chancery-agent", "api", "fetch", "jwt", "-audience", "restored", "-socketPath", socket))

@@ -37,9 +37,15 @@ def blocks(*texts: str) -> str:
     return "".join(textwrap.dedent(next(block for block in found if text in block)) for text in texts)
 
 
+def restore_without_log() -> str:
+    """The block that restores, with the value for a new volume that has no audit log."""
+    return blocks("recovery.pod=0").replace("recovery.pod=0", "recovery.pod=0,recovery.acceptIncompleteLog=true")
+
+
 def runbook(*texts: str, first: str = "") -> str:
     """Runs those blocks in one shell."""
-    return run("bash", "-euc", f"cd {DIR}\n{first}\n{blocks(*texts).replace('chancery-chart-VERSION.tgz', str(Path(CHART).resolve()))}")
+    script = f"cd {DIR}\n{first}\n{blocks(*texts)}"
+    return run("bash", "-euc", script.replace("chancery-chart-VERSION.tgz", str(Path(CHART).resolve())))
 
 
 def import_kubectl_image() -> str:
@@ -187,7 +193,7 @@ def all_volumes_lost() -> None:
     assert "needs recovery.clusterID" in failure(lambda: helm({"recovery": {"clusterID": "", "backup": "a.backup"}}))
 
     read_id = "CLUSTER=$(kubectl -n chancery get"
-    runbook(read_id, "generic recovery-key", "BACKUP=chancery.age", "recovery.pod=0")
+    runbook(first=blocks(read_id, "generic recovery-key", "BACKUP=chancery.age") + restore_without_log())
     restored = cluster_id()
     assert restored != old and own_entries() == saved
     assert get("-n chancery configmap chancery-bundle")["data"]["bundle.crt"] == bundle["bundle.crt"]

@@ -361,7 +361,15 @@ async fn backup_restore_after_save_under_load_starts_cluster_that_rejects_old_no
     // All nodes are lost; node 1 starts with an empty data directory.
     kill_all(&cluster)?;
     let config = path(&nodes[0].config);
-    let restore = ["backup", "restore", "-config", config, "-file", path(&file)];
+    let restore = [
+        "backup",
+        "restore",
+        "-config",
+        config,
+        "-file",
+        path(&file),
+        "-acceptIncompleteLog",
+    ];
     let said = error_after_node_exit(&restore).await?;
     ensure!(said.contains("is not empty, it holds "), "{said}");
     let moved: Vec<PathBuf> = nodes

@@ -5,7 +5,7 @@ set -u
 . "$(dirname "$0")/scenario.sh"
 
 full() { mkdir -p "$2" && chancery backup full -config "$1/chancery.toml" -directory "$2"; }
-restore() { chancery init -dir new -address 127.0.0.1 -restore "$@"; }
+restore() { chancery init -dir new -address 127.0.0.1 -acceptIncompleteLog -restore "$@"; }
 signs_under() {
     mkdir -p svid
     at new x509 mint -spiffeID "$S/after" -write svid &&

@@ -40,7 +40,7 @@ department() {
     # The successor must first report after the last record of the lost cluster.
     eventually prints '"health": ?"unknown"' at 1 cluster children -output json
 
-    prints 'chancery invite department shop' set_up 2 init -restore backups/*.age -recoveryKeyFile 2.recovery-key
+    prints 'chancery invite department shop' set_up 2 init -restore backups/*.age -recoveryKeyFile 2.recovery-key -acceptIncompleteLog
     rm 2.recovery-key
     launch 2
     eventually refuses upstream_failing at 2 status -check

@@ -171,7 +171,9 @@ async fn recovery_with_backup_of_another_cluster_restores_once() -> anyhow::Resu
     stop(&cluster).await?;
     let file = cluster.dir().join("a.backup");
     let node = &nodes[2].peer;
-    let section = format!("cluster_id = {old:?}\nnode = {node:?}\nbackup_file = {file:?}");
+    let section = format!(
+        "cluster_id = {old:?}\nnode = {node:?}\nbackup_file = {file:?}\naccept_incomplete_log = true"
+    );
     nodes
         .iter()
         .try_for_each(|node| configure(node, &section))?;
@@ -244,7 +246,8 @@ async fn verbs_of_a_stopped_node_expand_variables_and_read_standard_input() -> a
         folder.display()
     );
     fs::write(folder.join("pod.toml"), config)?;
-    let restore = "backup restore -config pod.toml -expandEnv -file - -acceptNewRoots";
+    let restore =
+        "backup restore -config pod.toml -expandEnv -file - -acceptNewRoots -acceptIncompleteLog";
     let bytes = fs::read(&backup)?;
     let cut = folder.join("cut");
     fs::write(&cut, &bytes[..bytes.len() - 1])?;

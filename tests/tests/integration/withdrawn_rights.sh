@@ -271,7 +271,7 @@ revoked_root() {
     stop 1
 
     bare=(set_up 2 init -restore ./*.age -recoveryKeyFile key)
-    prints 'Hosts will trust' "${bare[@]}" -dryRun
+    prints 'Hosts will trust' "${bare[@]}" -acceptIncompleteLog -dryRun
     refuses 'has no audit log' "${bare[@]}" -auditArchive 1/chancery.keys
     refuses 'was revoked' "${bare[@]}" -auditArchive archive
     prints 'revoked authority' "${bare[@]}" -auditArchive archive -acceptNewRoots

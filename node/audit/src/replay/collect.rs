@@ -2,6 +2,8 @@
 
 use chancery_raft_store::apply::Withdrawal;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 use chancery_audit_log::read::Change;
 use chancery_audit_log::verify::{CheckedEvent, Signature};
@@ -50,6 +52,8 @@ pub(super) struct Collector<'a> {
     unverified: BTreeSet<String>,
     /// A limit has dropped an event that may have taken access away.
     has_dropped_withdrawal: bool,
+    /// See [`Self::take_logged`].
+    logged: Option<RangeInclusive<Timestamp>>,
 }
 
 /// The same on every node. Log indexes also grow from one restore to the next.
@@ -122,12 +126,19 @@ impl<'a> Collector<'a> {
             replaced_recovery_keys: BTreeSet::new(),
             unverified: BTreeSet::new(),
             has_dropped_withdrawal: false,
+            logged: None,
         }
     }
 
     pub(super) fn add(&mut self, checked: CheckedEvent<'_>) {
         let header: Header = serde_json::from_slice(checked.json).unwrap_or_default();
         self.is_span_open &= checked.follows_previous && header.event != "changes_missed";
+        if checked.writer.cluster == self.baseline.cluster.id
+            && let Some(time) = Timestamp::parse(&header.time)
+        {
+            let (first, last) = self.logged.take().unwrap_or(time..=time).into_inner();
+            self.logged = Some(first.min(time)..=last.max(time));
+        }
         if header.event == "recovery_key" && checked.signature != Signature::Missing {
             let event: KeyChange = serde_json::from_slice(checked.json).unwrap_or_default();
             if !event.before.is_empty() && !event.key_id.is_empty() {
@@ -153,8 +164,14 @@ impl<'a> Collector<'a> {
         }
     }
 
+    /// From the first to the last event of the baseline's cluster that was added since the previous call.
+    pub(super) fn take_logged(&mut self) -> Option<RangeInclusive<Timestamp>> {
+        self.logged.take()
+    }
+
     pub(super) fn finish(
         mut self,
+        continuing: Vec<PathBuf>,
         mut problems: Vec<String>,
         mut unread: Vec<String>,
     ) -> LaterChanges {
@@ -210,6 +227,7 @@ impl<'a> Collector<'a> {
         LaterChanges {
             changes,
             gaps: self.gaps(),
+            continuing,
             problems,
             unread,
             replaced_recovery_keys: self.replaced_recovery_keys,

@@ -53,6 +53,9 @@ pub struct LaterChanges {
     pub changes: Vec<LaterChange>,
     /// The periods for which there is no verified log. The last one has no end.
     pub gaps: Vec<Period>,
+    /// The directories with a log of the baseline's cluster that begins before the baseline and ends after it. Any
+    /// other log cannot show that nothing was withdrawn.
+    pub continuing: Vec<PathBuf>,
     /// Why events could not be read or verified, unless that is in `unread`.
     pub problems: Vec<String>,
     /// What could not be read, although it may have withdrawals.
@@ -120,12 +123,17 @@ impl LaterChanges {
         let mut collector = Collector::new(baseline);
         let (mut problems, mut unread) = (Vec::new(), Vec::new());
         let saved_at = Timestamp::from_millis(baseline.at_ms);
+        let mut continuing = Vec::new();
         for directory in directories {
             let read = read_admin_log(directory, &keys, &mut |event| {
                 if !successors.drills.contains(&event.writer.cluster) {
                     collector.add(event);
                 }
             });
+            let logged = collector.take_logged();
+            if logged.is_some_and(|period| period.contains(&saved_at)) {
+                continuing.push(directory.clone());
+            }
             match read {
                 Ok(found) => {
                     for damage in found {
@@ -138,7 +146,7 @@ impl LaterChanges {
                 Err(error) => unread.push(format!("{}: {error}", directory.display())),
             }
         }
-        let mut later = collector.finish(problems, unread);
+        let mut later = collector.finish(continuing, problems, unread);
         net::select(
             &mut later.changes,
             &baseline.cluster.trust_domain,

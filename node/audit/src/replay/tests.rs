@@ -231,6 +231,27 @@ fn read_takes_nothing_from_a_node_that_the_others_show_as_stolen() {
 }
 
 #[test]
+fn read_log_continues_the_baseline_only_if_it_has_events_before_and_after_it() {
+    let log = |first, last| {
+        Node::new(1, SECRET)
+            .signed(first, LOCK, "a")
+            .signed(last, LOCK, "b")
+    };
+    let (stale, whole, late) = (log(8, 9), log(9, 11), log(11, 12));
+    let writer = Writer {
+        cluster: "other".into(),
+        node: 1,
+    };
+    let key = SigningKey::derive(writer, SECRET);
+    let other = Node::with_key(tempfile::tempdir().unwrap(), key);
+    let other = other.signed(9, LOCK, "a").signed(11, LOCK, "b");
+    assert_eq!(
+        read(&[&stale, &late, &whole, &other]).continuing,
+        [whole.folder.path()]
+    );
+}
+
+#[test]
 fn read_missing_segment_is_a_gap_that_another_node_fills() {
     let one = Node::new(1, SECRET)
         .signed(9, LOCK, "old")

@@ -316,7 +316,10 @@ fn backup_restore_needs_same_trust_domain_and_empty_directory() {
     );
     fs::remove_file(data.join("notes")).unwrap();
 
-    let done = restore("example.org", &["-output", "json", "-acceptNewRoots"]);
+    let done = restore(
+        "example.org",
+        &["-output", "json", "-acceptNewRoots", "-acceptIncompleteLog"],
+    );
     let report: serde_json::Value = serde_json::from_str(&done.out).unwrap();
     assert_eq!(report["how"], "restored");
     assert_eq!(
@@ -368,7 +371,8 @@ fn cluster_recover_needs_a_node_and_yes() {
 
     let file = folder.path().join("c.backup");
     fs::write(&file, sample()).unwrap();
-    assert!(run_on("restore", &file, &["-config", &ours, "-acceptNewRoots"]).success);
+    let flags = ["-config", &ours, "-acceptNewRoots", "-acceptIncompleteLog"];
+    assert!(run_on("restore", &file, &flags).success);
     let before = names(&folder.path().join("data"));
     let asked = line(&ours, &["-acceptNewRoots"]);
     assert!(

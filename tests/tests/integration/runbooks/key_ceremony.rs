@@ -244,7 +244,7 @@ async fn offline_ca_request_survives_killed_leader_restore_and_sweep() -> anyhow
     first.run("chancery backup save -file /var/backups/waiting")?;
     ceremony.on_all("systemctl stop chancery; rm -r /var/lib/chancery/*")?;
     first.run(
-        "chancery backup restore -config /etc/chancery/chancery.toml -file /var/backups/waiting",
+        "chancery backup restore -config /etc/chancery/chancery.toml -file /var/backups/waiting -acceptIncompleteLog",
     )?;
     ceremony.on_all("systemctl start chancery")?;
     members(&first, 3, 0).await?;

@@ -144,7 +144,10 @@ async fn swarm_revoke_after_a_restore_covers_identities_of_lost_templates() -> a
     server.0.signal(&node.id, Signal::KILL.as_raw())?;
     std::fs::rename(&node.data_dir, node.data_dir.with_extension("lost"))?;
     let restore = std::process::Command::new(chancery_tests::cluster::bin_dir()?.join("chancery"))
-        .args(format!("backup restore -config {config} -file {backup}").split(' '))
+        .args(
+            format!("backup restore -config {config} -file {backup} -acceptIncompleteLog")
+                .split(' '),
+        )
         .output()?;
     ensure!(restore.status.success(), "{}", text(&restore));
     server.0.restart("all", &[])?;
