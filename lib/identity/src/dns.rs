@@ -6,6 +6,7 @@
 //! decoded: only their characters and lengths are checked.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 /// Length of a DNS name at most, in bytes (RFC 1035 §2.3.4, without the root label).
 const NAME_BYTES_MAX: usize = 253;
@@ -36,6 +37,13 @@ pub enum DnsNameError {
     /// A wildcard in the list covers another name in the list.
     #[error("name \"{0}\" overlaps with an existing wildcard name in the list: wildcard overlap")]
     WildcardOverlap(String),
+}
+
+/// The first of `names` that is an IP address, and that `stored` lacks. [`validate`] accepts such a name, as SPIRE does,
+/// but TLS clients do not match it.
+pub fn new_address<'a>(names: &'a [String], stored: &[String]) -> Option<&'a str> {
+    let is_new_address = |name: &&String| name.parse::<IpAddr>().is_ok() && !stored.contains(name);
+    names.iter().find(is_new_address).map(String::as_str)
 }
 
 /// Checks one name.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use chancery_identity::dns;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Breach, Rule};
 use chancery_raft_store::directory::SERVER_PATH;
@@ -70,6 +71,7 @@ pub(crate) fn judge(
             Enforcement::NewResources,
             check_id(directory, settings, entry),
         ),
+        verdict(Enforcement::NewResources, check_dns_names(directory, entry)),
     ];
     verdicts
         .into_iter()
@@ -102,6 +104,20 @@ fn check_id(directory: &Directory, settings: &Settings, entry: &Entry) -> Result
         true => Err(Breach::new(Rule::ResourceId, "", path, "")),
         false => Ok(()),
     }
+}
+
+/// Checks that the entry gains no IP address as a DNS name.
+fn check_dns_names(directory: &Directory, entry: &Entry) -> Result<(), Breach> {
+    let stored = directory.entry(&entry.id);
+    let stored = stored.map_or(&[][..], |stored| stored.dns_names.as_slice());
+    dns::new_address(&entry.dns_names, stored).map_or(Ok(()), |address| {
+        Err(Breach::new(
+            Rule::AddressAsDnsName,
+            "",
+            address,
+            "ipAddresses",
+        ))
+    })
 }
 
 /// In a department, `admin` and `downstream` also break the limits, unless the configuration lists the ID.
@@ -329,7 +345,20 @@ mod tests {
             downstream: true,
             ..with("/server", false)
         };
-        let stored = [with("/ops", true), with("/listed", true), server];
+        let address = Entry {
+            dns_names: vec!["10.0.0.1".to_owned()].into(),
+            ..with("/db", false)
+        };
+        let stored_address = Entry {
+            id: "e4".into(),
+            ..address.clone()
+        };
+        let stored = [
+            with("/ops", true),
+            with("/listed", true),
+            server,
+            address.clone(),
+        ];
         let admin_ids = ["example.org/boss", "example.org/listed", "other.org/web"]
             .map(|id| SpiffeId::parse(&format!("spiffe://{id}")).unwrap());
         // For a new resource, and for an exempt one.
@@ -349,6 +378,8 @@ mod tests {
             (Some(false), &with("/boss", false), ["refused", "exempt"]),
             (None, &with("/listed", false), ["allowed", "allowed"]),
             (None, &with("/web", false), ["allowed", "allowed"]),
+            (Some(false), &address, ["refused", "exempt"]),
+            (None, &stored_address, ["allowed", "allowed"]),
         ] {
             let raw = json!({"enforce_departments": enforce, "privileged_ids": ["spiffe://example.org/a/listed", "spiffe://example.org/listed"]});
             let mut settings =

@@ -105,6 +105,8 @@ pub enum Rule {
     ValuesBelow = 43,
     /// All entries with one SPIFFE ID have the same claims. `limit` is the ID of the other entry.
     DifferentClaims = 44,
+    /// A custom resource or a set gives no entry an IP address as a DNS name. `limit` is the right field.
+    AddressAsDnsName = 45,
 }
 
 impl Breach {
@@ -218,6 +220,9 @@ impl fmt::Display for Breach {
             ),
             Rule::Namespace => format!(
                 "{value} would pass Istio's authorization policies for the namespace {limit}, which department {name} does not have; leave /ns/ out of the ID, or {update} -allowNamespace`"
+            ),
+            Rule::AddressAsDnsName => format!(
+                "{value} is an IP address, and clients do not accept it as a DNS name; move it to {limit}"
             ),
             Rule::ResourceFlag => format!(
                 "a custom resource may not give `admin` or `downstream` to {value}; remove the field, or add the ID to the registrar's privileged_ids"

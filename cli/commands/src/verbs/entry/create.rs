@@ -64,13 +64,13 @@ impl Create {
         let entries = match self.fields.data.as_str() {
             "" => {
                 let mut entry = self.entry()?;
-                super::check_dns_flags(&self.fields.dns, session.host())?;
                 entry.svid_values = self.fields.svid_values.applied_to(Default::default());
                 Spool::of(&entry, session.host())?
             }
             path => data::entries(path, session.host())?,
         };
         super::check_expiry(&entries, session.host())?;
+        super::svid_values::check_dns_names(&entries, false, session).await?;
         super::warn_of_selectors(&entries, session)?;
         let mut client = client(session).await?;
         let sent = parts::send(session, entries, async |session, entries| {

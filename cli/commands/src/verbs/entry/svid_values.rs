@@ -1,16 +1,18 @@
 //! The flags for the claims, subject fields and IP addresses of an entry.
 
-use std::net::IpAddr;
-
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{Session, request};
+use chancery_api::spire::api::server::entry::v1::GetEntryRequest;
 use chancery_api::spire::api::types::entry::SvidValues;
 use chancery_api::spire::api::types::{Entry, Status};
+use chancery_identity::dns;
 use clap::Args;
 use tonic::Code;
 
 use crate::batch::failed;
 use crate::flags::values;
+use crate::spool::Spool;
 
 #[derive(Debug, Args, Default, PartialEq)]
 pub(super) struct SvidValueFlags {
@@ -42,13 +44,43 @@ impl SvidValueFlags {
 
 /// Refuses an IP address as a DNS name, where no client would accept it. `spire-server` sends it, as SPIRE does.
 pub(crate) fn check_dns_flags(names: &[String], host: &Host<'_>) -> Result<(), CliError> {
-    let mut addresses = names.iter().filter(|name| name.parse::<IpAddr>().is_ok());
-    match addresses.next().filter(|_| !host.is_spire_server) {
-        Some(address) => Err(CliError::Message(format!(
-            "-dns {address} is an IP address, and clients do not accept it as a DNS name; give the entry -ip {address}"
-        ))),
-        None => Ok(()),
+    let address = dns::new_address(names, &[]).filter(|_| !host.is_spire_server);
+    address.map_or(Ok(()), |address| Err(not_a_dns_name(address)))
+}
+
+/// The same for entries. In an update, an entry may keep the addresses that it has.
+pub(super) async fn check_dns_names(
+    entries: &Spool<Entry>,
+    is_update: bool,
+    session: &mut Session<'_, '_>,
+) -> Result<(), CliError> {
+    if session.host().is_spire_server {
+        return Ok(());
     }
+    for entry in entries.iter() {
+        let entry = entry?;
+        let mut stored = Entry::default();
+        if is_update && dns::new_address(&entry.dns_names, &[]).is_some() {
+            let mut client = super::client(session).await?;
+            let call = client.get_entry(request(GetEntryRequest {
+                id: entry.id.clone(),
+                output_mask: None,
+            }));
+            let failed = CliError::during("failed to fetch the existing entry");
+            stored = session.call(call).await.map_err(failed)?;
+        }
+        if let Some(address) = dns::new_address(&entry.dns_names, &stored.dns_names) {
+            return Err(not_a_dns_name(address));
+        }
+    }
+    Ok(())
+}
+
+fn not_a_dns_name(address: &str) -> CliError {
+    CliError::Message(format!(
+        "{address} is an IP address, and clients do not accept it as a DNS name; give the entry -ip {address}, or \
+         svid_values.ip_addresses in a file for -data"
+    ))
 }
 
 /// The status of a written entry, or a failure if the server has left out its values.

@@ -75,7 +75,6 @@ impl Update {
         let entries = match self.fields.data.as_str() {
             "" => {
                 let mut entry = self.entry()?;
-                super::check_dns_flags(&self.fields.dns, session.host())?;
                 entry.additional_attributes = self.attributes(session).await?;
                 if self.fields.svid_values.are_given() {
                     let existing = self.existing(session).await;
@@ -89,6 +88,7 @@ impl Update {
             path => data::entries(path, session.host())?,
         };
         super::check_expiry(&entries, session.host())?;
+        super::svid_values::check_dns_names(&entries, true, session).await?;
         super::warn_of_selectors(&entries, session)?;
         let mut client = client(session).await?;
         let sent = parts::send(session, entries, async |session, entries| {

@@ -6,6 +6,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use chancery_api::chancery::set::v1 as api;
 use chancery_common_services::batch::ResponseBudget;
 use chancery_department::{separation, warnings};
+use chancery_identity::dns;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Breach, Rule, SetObject};
 use chancery_raft_store::directory::EntryOwners;
@@ -191,6 +192,7 @@ impl Call<'_> {
                 ));
             }
         }
+        check_dns_names(wanted, stored)?;
         if self.sight.is_administrator() {
             check_separation(directory, planned, wanted, stored)?;
         }
@@ -230,6 +232,19 @@ impl Call<'_> {
             _ => Ok(()),
         }
     }
+}
+
+fn check_dns_names(wanted: &SetObject, stored: Option<&SetObject>) -> Result<(), api::Problem> {
+    fn names(object: Option<&SetObject>) -> &[String] {
+        match object {
+            Some(SetObject::Entry(entry)) => &entry.dns_names,
+            _ => &[],
+        }
+    }
+    dns::new_address(names(Some(wanted)), names(stored)).map_or(Ok(()), |address| {
+        let breach = Breach::new(Rule::AddressAsDnsName, "", address, "ip_addresses");
+        Err(problem("dns_names", breach))
+    })
 }
 
 fn check_separation(
