@@ -3,14 +3,18 @@
 //!
 //! An object that has such a fault already can still be changed. A condition reports it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chancery_raft_store::Directory;
 use chancery_raft_store::apply::token_of_parent;
-use chancery_raft_store::model::{Department, Entry};
+use chancery_raft_store::model::{Agent, Department, Entry, Role};
+use chancery_raft_store::standing::IdRights;
 
 /// Entries that one message names.
 const NAMED_MAX: usize = 3;
+/// Entries below an ID that are searched for a privileged one. With more, the ID counts as privileged.
+const DESCENDANTS_MAX: usize = 20_000;
 
 /// Checks a department as it is to be.
 ///
@@ -91,35 +95,111 @@ fn department_of<'a>(
     department.or_else(|| directory.departments().of_path(path))
 }
 
-/// Editors may have given the parent's ID to workloads, whose hosts then receive the entry too.
+/// Editors choose which machines have the IDs of their department, so those must not receive a privileged entry.
 fn check_parent(directory: &Directory, entry: &Entry) -> Result<(), String> {
-    let parent = &entry.parent_path;
-    let is_foreign = |owner: &&Arc<Department>| {
-        entry.admin
-            || entry.downstream
-            || !owner.contains(&entry.spiffe_path)
-            || owner.check_svid_values(&entry.svid_values).is_err()
+    let (departments, parent) = (directory.departments(), entry.parent_path.as_str());
+    let agent = directory.agent(parent);
+    let owner = match agent {
+        Some(agent) => departments.get(&agent.department),
+        None => departments.of_path(parent),
     };
-    let Some(owner) = directory.departments().of_path(parent).filter(is_foreign) else {
+    let Some(owner) = owner.or(departments.own()) else {
         return Ok(());
     };
-    if let Some(creator) = token_holder(directory, parent) {
-        return Err(format!(
-            "{creator} has created an unused join token for {parent}, so any host with that token would receive this entry \
-             too; find the token with `chancery invite list`, and revoke it or let its host join first"
+    let mut children = directory.entries_of_parent_after(&entry.spiffe_path, 0);
+    // Most entries end here. The two searches below can be long.
+    if children.next().is_none() && !is_privileged(directory, owner, entry) {
+        return Ok(());
+    }
+    let why = match agent {
+        Some(agent) => editors_host(owner, agent),
+        None => editors_holders(directory, owner, parent),
+    };
+    why.filter(|_| leads_to_privilege(directory, owner, entry))
+        .map_or(Ok(()), Err)
+}
+
+/// Whether the entry's SVIDs give more than an editor of the department has.
+fn is_privileged(directory: &Directory, owner: &Department, entry: &Entry) -> bool {
+    let rights = IdRights::of(directory, &entry.spiffe_path);
+    let is_above_editor = |role| matches!(role, Role::Responder | Role::Administrator);
+    // In a department's own cluster, `apply` holds administrators to its prefix and limits too.
+    let is_beyond_limits = !is_own(directory, owner)
+        && (!owner.contains(&entry.spiffe_path)
+            || owner.check_svid_values(&entry.svid_values).is_err());
+    entry.admin
+        || entry.downstream
+        || is_beyond_limits
+        || rights.flags_by(|other| other.id != entry.id).any()
+        || rights.roles().0.iter().any(|b| is_above_editor(b.role()))
+}
+
+/// The same for the entry and all entries below it, which its hosts receive too.
+fn leads_to_privilege(directory: &Directory, owner: &Department, entry: &Entry) -> bool {
+    let (mut seen, mut todo, mut count) = (BTreeSet::new(), vec![entry], 0);
+    while let Some(next) = todo.pop() {
+        count += 1;
+        if count > DESCENDANTS_MAX || is_privileged(directory, owner, next) {
+            return true;
+        }
+        if seen.insert(next.spiffe_path.as_str()) {
+            let children = directory.entries_of_parent_after(&next.spiffe_path, 0);
+            todo.extend(children.take(DESCENDANTS_MAX).map(|child| &**child));
+        }
+    }
+    false
+}
+
+fn is_own(directory: &Directory, department: &Department) -> bool {
+    let own = directory.departments().own();
+    own.is_some_and(|own| std::ptr::eq(&**own, department))
+}
+
+/// Why an agent of the department may be an editor's machine.
+fn editors_host(owner: &Department, agent: &Agent) -> Option<String> {
+    let is_unknown = agent.attestation_type == Agent::JOIN_TOKEN
+        && agent.name_from_administrator.is_none()
+        && !agent.is_server();
+    is_unknown.then(|| {
+        format!(
+            "an editor of department {} may have invited the parent's host, which would receive this entry too; use a host that \
+             an administrator of the cluster has invited",
+            owner.name
+        )
+    })
+}
+
+/// Why a machine of an editor's choice may have this ID.
+fn editors_holders(directory: &Directory, owner: &Department, path: &str) -> Option<String> {
+    if let Some(creator) = token_holder(directory, path) {
+        return Some(format!(
+            "{creator} has created an unused join token for {path}, so any host with that token would receive this entry \
+             too; find the token with `chancery invite list`, and revoke it"
         ));
     }
-    let others = directory
-        .entries_named(parent)
-        .filter(|other| !other.names_hosts() && other.parent_path != *parent);
-    match ids(others.map(|other| &**other)) {
-        Some(ids) => Err(format!(
-            "these entries of department {} have the ID {parent}, so their hosts would receive this entry too: {ids}; delete them, or \
+    let named = || directory.entries_named(path).map(|other| &**other);
+    let workloads = named().filter(|other| !other.names_hosts() && other.parent_path != path);
+    if let Some(ids) = ids(workloads) {
+        return Some(format!(
+            "these entries of department {} have the ID {path}, so their hosts would receive this entry too: {ids}; delete them, or \
              choose another parent",
             owner.name
-        )),
-        None => Ok(()),
+        ));
     }
+    let is_named_by_editor = |agent: &Agent| {
+        let is_within_reach = is_own(directory, owner)
+            || directory.owner_of(agent) == owner.name
+            || owner.shares(&agent.path);
+        is_within_reach && agent.name_from_administrator.as_deref() != Some(path)
+    };
+    let mut hosts = named().filter_map(|alias| directory.agent(&alias.parent_path));
+    hosts.any(|agent| is_named_by_editor(agent)).then(|| {
+        format!(
+            "an editor of department {} may have chosen a host that has the name {path}, and it would receive this entry too; \
+             check it with `chancery host show`, or invite the host yourself with `chancery invite host NAME -replaces`",
+            owner.name
+        )
+    })
 }
 
 /// A caller with roles who can still give this name to a host of their choice.

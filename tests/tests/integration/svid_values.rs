@@ -26,6 +26,11 @@ fn allowance_of_a_department_binds_its_administrators() -> anyhow::Result<()> {
 }
 
 #[test]
+fn privileged_entry_for_a_host_that_an_editor_has_chosen_needs_force() -> anyhow::Result<()> {
+    run("editors_hosts")
+}
+
+#[test]
 fn allowance_of_a_department_binds_its_own_cluster() -> anyhow::Result<()> {
     run("own_cluster")
 }

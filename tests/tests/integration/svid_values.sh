@@ -70,6 +70,10 @@ refused() {
     refuses SERIALNUMBER create -subject SERIALNUMBER=1
     refuses example.org create -ip example.org
     refuses 'give the entry -ip 10.0.0.1' create -dns 10.0.0.1
+    printf '{"entries": [{"entry_id": "old", "spiffe_id": "%s/old", "parent_id": "%s/h", "selectors": [{"type": "unix", "value": "uid:1"}], "dns_names": ["10.0.0.1"]}]}' "$S" "$S" >old.json
+    printf '%s\n' 'set: old' 'entries:' '  - {name: old, parent_id: /h, spiffe_id: /old, selectors: ["unix:uid:1"], dns_names: ["10.0.0.1"]}' >old.yaml
+    refuses '10.0.0.1 is an IP address' at 1 entry create -data old.json
+    refuses 'move it to ip_addresses' at 1 apply old.yaml -yes
     prints 'Found 0 entries' at 1 entry show
 
     create -entryID one -claim policy=readonly
@@ -78,7 +82,16 @@ refused() {
     create -claim policy=readonly -ip 10.0.0.1
 
     ln -s "$BIN/chancery" spire-server
-    ./spire-server entry create -parentID "$S/h" -spiffeID "$S/old" -selector unix:uid:1 -dns 10.0.0.1 -socketPath "$PWD/1/admin.sock"
+    local old=(-entryID old -parentID "$S/h" -spiffeID "$S/old" -selector unix:uid:1 -dns 10.0.0.1)
+    ./spire-server entry create "${old[@]}" -socketPath "$PWD/1/admin.sock"
+
+    # An entry keeps such a name, but gets no further one.
+    at 1 entry update "${old[@]}" -x509SVIDTTL 600
+    at 1 entry update -data old.json
+    at 1 apply old.yaml -adopt -yes
+    sed -i 's/"10.0.0.1"/&, "10.0.0.2"/' old.json old.yaml
+    refuses '10.0.0.2 is an IP address' at 1 entry update -data old.json
+    refuses '10.0.0.2 is an IP address' at 1 apply old.yaml -yes
 }
 
 sets() {
@@ -140,6 +153,49 @@ department() {
     as rita token generate -spiffeID "$S/shop/other-hosts"
 }
 
+attest() { # the host; standard input is its invitation
+    chancery-agent join -dir "$1"
+    run_agent "$1"
+    eventually chancery-agent healthcheck -socketPath "$1/public/api.sock"
+}
+
+editors_hosts() {
+    first
+    at 1 department create shop
+    at 1 invite admin rita -role editor -department shop | as rita login -invitation
+    at 1 invite admin ada -role administrator -all | as ada login -invitation
+    attest hers <<<"$(as rita invite host shop/hers)"
+    local hers why='an editor of department shop may have'
+    hers=$(at 1 agent list | grep -o "$S/spire/agent/.*")
+    attest ours <<<"$(as ada invite host shop/ours)"
+    below() { at 1 entry create -parentID "$1" -spiffeID "$S/$2" -selector "unix:uid:$RANDOM$RANDOM" "${@:3}"; }
+
+    at 1 role bind administrator -spiffeID "$S/shop/deployer" -department shop
+    below "$S/shop/middle" ops/indirect
+    for entry in 'shop/a -admin' 'shop/b -downstream' 'shop/c -claim groups=admins' ops/backup shop/deployer shop/middle; do
+        read -ra words <<<"$entry"
+        refuses "$why" below "$S/shop/hers" "${words[@]}"
+        refuses "$why" below "$hers" "${words[@]}"
+        below "$S/shop/ours" "${words[@]}"
+    done
+    below "$S/shop/hers" shop/web -entryID web
+    refuses "$why" at 1 entry update -entryID web -parentID "$S/shop/hers" -spiffeID "$S/shop/web" -selector unix:uid:1 -admin
+    printf '%s\n' 'set: ops' 'entries:' '  - {name: job, parent_id: /shop/hers, spiffe_id: /ops/job, selectors: ["unix:uid:1"]}' >ops.yaml
+    refuses "$why" at 1 apply ops.yaml -yes
+
+    # An editor can also give a free name to a host that an administrator has invited.
+    local spare
+    at 1 agent list | grep -o "$S/spire/agent/.*" >known
+    attest spare <<<"$(at 1 invite host shop/spare)"
+    spare=$(at 1 agent list | grep -o "$S/spire/agent/.*" | grep -vxFf known)
+    as rita entry create -parentID "$spare" -spiffeID "$S/shop/vault" -selector "spiffe_id:$spare"
+    refuses "$why" below "$S/shop/vault" ops/vault
+    below "$S/shop/vault" ops/vault -force
+
+    attest next <<<"$(at 1 invite host shop/hers -replaces)"
+    at 1 apply ops.yaml -yes
+}
+
 own_cluster() {
     first
     at 1 invite department shop -sharedTrustDomain | set_up 2 join
@@ -156,6 +212,12 @@ own_cluster() {
     eventually prints '"groups":"shop-a"' claims shop/web
     prints 10.1.0.1 certificate shop/web
     openssl verify -CAfile <(at 1 bundle show) -untrusted svid/svid.pem svid/svid.pem
+
+    at 2 invite admin rita -role editor | as rita login -invitation
+    attest hers <<<"$(as rita invite host hers)"
+    local tool=(-spiffeID "$S/shop/tool" -selector unix:uid:4711 -admin)
+    refuses 'an editor of department shop may have' at 2 entry create -parentID "$S/shop/hers" "${tool[@]}"
+    at 2 entry create -parentID "$S/shop/h" "${tool[@]}"
 
     at 1 department update shop -allowClaim ''
     eventually fails is_signed_for h
