@@ -25,6 +25,7 @@ const FORGET_EVERY: Duration = Duration::from_secs(10);
 const FORGOTTEN_AT_ONCE: usize = 1_024;
 
 /// What the identities of one call have in common.
+#[derive(Clone)]
 pub struct MintCall {
     /// [`Swarm::instance`].
     pub instance: u64,
@@ -67,6 +68,30 @@ impl Identities {
     /// Remembers the identities of a call that has minted or extended them.
     pub fn add(&self, call: MintCall, ids: &[SpiffeId]) {
         self.known().add(call, ids);
+    }
+
+    /// Until when this node counts an identity of the swarm.
+    pub(super) fn end_of(&self, swarm: &Swarm, id: &str) -> Option<i64> {
+        let known = self.known();
+        let call = known.by_id.get(id)?;
+        (call.instance == swarm.instance).then_some(call.end)
+    }
+
+    /// Gives a known identity a later end, if `move_count` succeeds for its present end. Returns whether it lasts until `end` now.
+    pub(super) fn prolong(&self, id: &str, end: i64, move_count: impl FnOnce(i64) -> bool) -> bool {
+        let mut known = self.known();
+        let Some(call) = known.by_id.get(id).cloned() else {
+            return false;
+        };
+        if call.end < end {
+            if !move_count(call.end) {
+                return false;
+            }
+            let mut call = Arc::unwrap_or_clone(call);
+            call.end = end;
+            known.insert(id.into(), Arc::new(call));
+        }
+        true
     }
 
     /// This node's part of a page. Revoked identities are not marked.
@@ -134,7 +159,6 @@ impl Identities {
 }
 
 impl Known {
-    /// An identity that is known already keeps the later of both ends.
     fn add(&mut self, call: MintCall, ids: &[SpiffeId]) {
         if self.by_id.len() + ids.len() > COUNT_MAX {
             let until = self.left_out.entry(call.instance).or_default();
@@ -143,19 +167,23 @@ impl Known {
         }
         let call = Arc::new(call);
         for id in ids {
-            let id: Arc<str> = id.as_str().into();
-            if let Some(earlier) = self.by_id.get(&id) {
-                if earlier.end >= call.end {
-                    continue;
-                }
-                if let Some(ending) = self.by_end.get_mut(&earlier.end) {
-                    ending.remove(&id);
-                }
-            }
-            let ending = self.by_end.entry(call.end).or_default();
-            ending.insert(Arc::clone(&id));
-            self.by_id.insert(id, Arc::clone(&call));
+            self.insert(id.as_str().into(), Arc::clone(&call));
         }
+    }
+
+    /// An identity that is known already keeps the later of both ends.
+    fn insert(&mut self, id: Arc<str>, call: Arc<MintCall>) {
+        if let Some(earlier) = self.by_id.get(&id) {
+            if earlier.end >= call.end {
+                return;
+            }
+            if let Some(ending) = self.by_end.get_mut(&earlier.end) {
+                ending.remove(&id);
+            }
+        }
+        let ending = self.by_end.entry(call.end).or_default();
+        ending.insert(Arc::clone(&id));
+        self.by_id.insert(id, call);
     }
 
     /// Returns whether it has forgotten any.

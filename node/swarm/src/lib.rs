@@ -31,14 +31,18 @@ mod users;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use chancery_api::chancery::swarm::v1::ProlongIdentityRequest;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_identity::id::SpiffeId;
 use chancery_raft_store::ChangeKind;
+use chancery_raft_store::model::Swarm;
 use chancery_sign_in::UserTokens;
 use chancery_web::federation::MemberLink;
 use chancery_web::swarms::SwarmIssuers;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tonic::Status;
 
 pub use self::identities::{Identities, MintCall};
 pub use self::peers::{Peers, SwarmPeerService};
@@ -107,6 +111,53 @@ impl Swarms {
             users::run(&self.state, &self.user_tokens),
             self.follow_revocations()
         );
+    }
+
+    /// Has the node that counts an identity as live until `ends_at` count it until `new_end`, so that an extension
+    /// needs no further room. Returns `false` if no node does, for example after a restart.
+    ///
+    /// # Errors
+    /// UNAVAILABLE without a quorum.
+    pub async fn prolong(
+        &self,
+        swarm: &Swarm,
+        id: &SpiffeId,
+        ends_at: i64,
+        new_end: i64,
+    ) -> Result<bool, Status> {
+        let request = ProlongIdentityRequest {
+            target: None,
+            swarm: swarm.name.clone(),
+            spiffe_id: id.to_string(),
+            ends_at,
+            new_end,
+        };
+        if self.prolong_own(swarm, &request).await? {
+            return Ok(true);
+        }
+        let is_counted = self.peers.prolong(swarm, &request).await;
+        if is_counted {
+            // A revocation from before the other node's claim does not last until the new end, so the caller must see it.
+            self.state.ensure_latest().await?;
+        }
+        Ok(is_counted)
+    }
+
+    async fn prolong_own(
+        &self,
+        swarm: &Swarm,
+        request: &ProlongIdentityRequest,
+    ) -> Result<bool, Status> {
+        let (id, end) = (request.spiffe_id.as_str(), request.new_end);
+        // With an earlier end, another node has counted the identity since.
+        if self.identities.end_of(swarm, id) < Some(request.ends_at) {
+            return Ok(false);
+        }
+        let prolonged = self.quotas.with_share_until(swarm, end, |quota| {
+            self.identities
+                .prolong(id, end, |earlier| quota.prolong(earlier, end))
+        });
+        prolonged.await
     }
 
     /// One reader of the change feed wakes all streams, which need none of its other changes.

@@ -140,6 +140,24 @@ impl Quotas {
         take().ok_or_else(|| exhausted(swarm, Exceeded::Rate, CLAIMS_APART))
     }
 
+    /// Makes this node's share last until `end` if it can, and calls `change` before another claim shortens it again.
+    pub(super) async fn with_share_until(
+        &self,
+        swarm: &Swarm,
+        end: i64,
+        change: impl FnOnce(&mut LocalQuota) -> bool,
+    ) -> Result<bool, Status> {
+        let held = self.held(swarm);
+        let _claiming = held.claiming.lock().await;
+        if !held.local().covers(end) {
+            let mut claim = held.local().claim(swarm, None, self.now());
+            claim.until = claim.until.max(end);
+            self.check_locally(swarm, &claim)?;
+            check(swarm, &self.propose(&held, claim).await?)?;
+        }
+        Ok(change(&mut held.local()))
+    }
+
     /// Returns what this node has not used, when it stops. Otherwise that stays reserved for the lifetime of an identity.
     pub async fn release(&self) {
         let all = std::mem::take(&mut *self.all());

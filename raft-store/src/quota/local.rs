@@ -110,6 +110,23 @@ impl LocalQuota {
         }
     }
 
+    /// Whether the log certainly counts all live identities of this node until this Unix second.
+    pub fn covers(&self, end: i64) -> bool {
+        self.live <= self.share && end <= self.until
+    }
+
+    /// Moves the end of one live identity to a later second. Returns `false` and changes nothing if that identity
+    /// has ended, or the share ends before.
+    pub fn prolong(&mut self, earlier: i64, end: i64) -> bool {
+        let is_covered = self.covers(end);
+        match self.ends.get_mut(&earlier) {
+            Some(count) if is_covered && *count > 0 => *count -= 1,
+            _ => return false,
+        }
+        *self.ends.entry(end).or_default() += 1;
+        true
+    }
+
     /// Whether a claim without a waiting call is due: to renew the lease, to get more before the
     /// reserve is used up, or to return what is not needed.
     pub fn is_claim_due(&mut self, now: Now) -> bool {

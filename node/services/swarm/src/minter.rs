@@ -118,16 +118,6 @@ impl How {
             Self::Exchanged => "exchanged",
         }
     }
-
-    /// Whether no node's quota covers the identities until `end` yet. The length of revocations, and the
-    /// list of a locked minter's agents, rely on quotas too.
-    fn needs_quota_until(self, end: i64) -> bool {
-        match self {
-            Self::Minted => true,
-            Self::Extended(earlier) => end > earlier,
-            Self::Renewed | Self::Exchanged => false,
-        }
-    }
 }
 
 /// A call that is approved.
@@ -486,15 +476,23 @@ impl MinterService {
         deadline: CallDeadline,
     ) -> Result<api::MintResponse, Status> {
         let (count, end) = (identities.len() as u32, plan.membership.end);
-        let needs_quota = how.needs_quota_until(end);
+        self.queues
+            .take_signatures(&plan.path, count * plan.credentials.kinds.len() as u32)?;
+        // Some node's quota must cover each identity until its end. The length of revocations, and the list of a
+        // locked minter's agents, rely on that too.
+        let needs_quota = match (how, identities.as_slice()) {
+            (How::Renewed | How::Exchanged, _) => false,
+            (How::Extended(earlier), [(id, _)]) => {
+                end > earlier && !self.swarms.prolong(&swarm, id, earlier, end).await?
+            }
+            (How::Minted | How::Extended(_), _) => true,
+        };
         let how = how.name();
         let demand = Demand {
             permits: count,
             identities: if needs_quota { count } else { 0 },
             end,
         };
-        self.queues
-            .take_signatures(&plan.path, count * plan.credentials.kinds.len() as u32)?;
         let taken = self.swarms.quotas.take(&swarm, demand).await?;
 
         let signed = sign::all(self, &signing, &plan, how, identities, now, deadline).await?;

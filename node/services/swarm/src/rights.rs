@@ -157,8 +157,24 @@ pub(super) fn extend(
     if extension.end <= server.now {
         return denied("the agent's lifetime has ended");
     }
-    plan.membership.end = extension.end;
-    limit_to_token(&mut plan.membership, token, server.now)?;
+    check_not_expired(token, server.now)?;
+    // A scope cannot be removed: earlier WIT-SVIDs and children have it too, and no node remembers the removal.
+    let scopes = &plan.membership.scopes;
+    if let Some(scope) = scopes.iter().find(|scope| !token.scopes.contains(scope)) {
+        return denied(&format!(
+            "the user's token lacks the agent's scope {scope:?}; pass a token that has it, or revoke the agent and mint a new one"
+        ));
+    }
+    if extension.end <= plan.membership.end && plan.membership.end < token.expires_at {
+        return denied(&format!(
+            "the agent's lifetime ends in {} s, and no token can extend it further; mint a new agent. For longer tasks, raise the \
+             lifetime of the mint, or that of the swarm with `chancery swarm update {} -lifetime`",
+            extension.end - server.now,
+            swarm.name
+        ));
+    }
+    // An older token does not take back what a newer one has allowed.
+    plan.membership.end = extension.end.min(plan.membership.end.max(token.expires_at));
     let asked = Asked {
         kinds: &request.kinds,
         // The TTL of its WIT-SVID has shrunk as the end came near.
@@ -346,9 +362,7 @@ fn path_of_agents(swarm: &Swarm, task: &str, user: Option<&User>) -> Result<Stri
 
 /// Removes the scopes that the user's token lacks, and ends the identity with the token.
 fn limit_to_token(membership: &mut Membership, token: &UserToken, now: i64) -> Result<(), Status> {
-    if token.expires_at <= now {
-        return Err(Status::unauthenticated("the user's token has expired"));
-    }
+    check_not_expired(token, now)?;
     membership.end = membership.end.min(token.expires_at);
     let wanted = membership.scopes.join(" ");
     membership
@@ -358,6 +372,13 @@ fn limit_to_token(membership: &mut Membership, token: &UserToken, now: i64) -> R
         true => Err(Status::permission_denied(format!(
             "the user's token has none of the scopes \"{wanted}\"; request them from the identity provider"
         ))),
+        false => Ok(()),
+    }
+}
+
+fn check_not_expired(token: &UserToken, now: i64) -> Result<(), Status> {
+    match token.expires_at <= now {
+        true => Err(Status::unauthenticated("the user's token has expired")),
         false => Ok(()),
     }
 }

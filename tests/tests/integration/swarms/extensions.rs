@@ -71,35 +71,30 @@ fn cli(scene: &Scene, line: &str) -> anyhow::Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn extend_by_own_minter_moves_the_end_and_narrows_the_scopes() -> anyhow::Result<()> {
+async fn extend_by_own_minter_moves_the_end_and_keeps_the_scopes() -> anyhow::Result<()> {
     let provider = Issuer::start()?;
     let scene = scene(&provider).await?;
     let nodes = scene.cluster.nodes();
     let first = scene.client(&nodes[0], Some(SUPERVISOR)).await?;
     let second = scene.client(&nodes[1], Some(SUPERVISOR)).await?;
     let short = token(&provider, "alice", "read write", now() + 120)?;
-    let mut agent = mint_for(&first, "t", short).await?;
+    let mut agent = mint_for(&first, "t", short.clone()).await?;
     let minted_at = part(&agent.identity.wit, 1)?["iat"].as_i64();
     let minted_at = minted_at.context("iat")?;
     let (id, end) = (agent.identity.spiffe_id.clone(), minted_at + 400);
-    let fresh = token(&provider, "alice", "read", end)?;
+    let fresh = token(&provider, "alice", "read write", end)?;
 
     let other = scene.client(&nodes[0], Some(OTHER)).await?;
     let anonymous = scene.client(&nodes[0], None).await?;
     let of_bob = token(&provider, "bob", "read", end)?;
     let forged = Issuer::start()?.sign(part(&fresh, 1)?)?;
-    let without_scopes = token(&provider, "alice", "openid", end)?;
+    let narrower = token(&provider, "alice", "read", end)?;
     for (client, token, code, why) in [
         (&other, &fresh, Code::PermissionDenied, "another minter"),
         (&anonymous, &fresh, Code::Unauthenticated, "X.509-SVID"),
         (&first, &of_bob, Code::PermissionDenied, "not of the user"),
         (&first, &forged, Code::Unauthenticated, "signature"),
-        (
-            &first,
-            &without_scopes,
-            Code::PermissionDenied,
-            "none of the scopes",
-        ),
+        (&first, &narrower, Code::PermissionDenied, "scope \"write\""),
     ] {
         refused(extend(client, &mut agent, token).await, code, why)?;
     }
@@ -110,10 +105,15 @@ async fn extend_by_own_minter_moves_the_end_and_narrows_the_scopes() -> anyhow::
     let unproved = extend(&first, &mut without_key, &fresh).await;
     refused(unproved, Code::Unauthenticated, "proof token")?;
 
-    ensure!(extend(&second, &mut agent, &fresh).await? == ["read"]);
+    ensure!(extend(&second, &mut agent, &fresh).await? == ["read", "write"]);
     ensure!(agent.identity.spiffe_id == id && agent.identity.ends_at == end);
     // The TTL is the template's again, although the first token had shortened it.
     ensure!(agent.identity.expires_at >= minted_at + 290);
+    extend(&first, &mut agent, &short).await?;
+    ensure!(
+        agent.identity.ends_at == end,
+        "an older token has shortened its life"
+    );
     let list = api::ListIdentitiesRequest {
         swarm: "s".into(),
         ..api::ListIdentitiesRequest::default()
@@ -125,8 +125,10 @@ async fn extend_by_own_minter_moves_the_end_and_narrows_the_scopes() -> anyhow::
     ensure!(foreign == api::ListIdentitiesResponse::default());
 
     let long = token(&provider, "alice", "read write", now() + 3_600)?;
-    ensure!(extend(&first, &mut agent, &long).await? == ["read"]);
+    ensure!(extend(&first, &mut agent, &long).await? == ["read", "write"]);
     ensure!(agent.identity.ends_at == minted_at + 600);
+    let in_vain = extend(&first, &mut agent, &long).await;
+    refused(in_vain, Code::PermissionDenied, "swarm update s -lifetime")?;
     let trace = cli(
         &scene,
         &format!("audit trace {} -output json", agent.identity.wit),
@@ -138,6 +140,36 @@ async fn extend_by_own_minter_moves_the_end_and_narrows_the_scopes() -> anyhow::
     let signature = long.rsplit('.').next().context("a token")?;
     ensure!(!scene.cluster.logs().contains(signature) && !trace.contains(signature));
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn extend_in_a_full_swarm_succeeds_at_every_node_and_frees_no_room() -> anyhow::Result<()> {
+    let provider = Issuer::start()?;
+    let scene = scene(&provider).await?;
+    cli(&scene, "swarm update s -live 1")?;
+    let nodes = scene.cluster.nodes();
+    let first = scene.client(&nodes[0], Some(SUPERVISOR)).await?;
+    let fresh = |end| token(&provider, "alice", "read", end);
+    let mut agent = mint_for(&first, "t", fresh(now() + 200)?).await?;
+    for node in nodes {
+        let client = scene.client(node, Some(SUPERVISOR)).await?;
+        let end = agent.identity.ends_at + 100;
+        let token = fresh(end)?;
+        // The node may not have applied the first one's claim yet, or a slow one may answer too late.
+        let shared = tokio::sync::Mutex::new(&mut agent);
+        eventually("an extension", LIMIT, || async {
+            let mut agent = shared.lock().await;
+            Ok(extend(&client, &mut agent, &token).await.ok())
+        })
+        .await?;
+        ensure!(agent.identity.ends_at == end);
+    }
+    let another = api::MintRequest {
+        subject_token: fresh(now() + 200)?,
+        ..request("t")
+    };
+    let minted = mint(&first, 1, another).await;
+    refused(minted, Code::ResourceExhausted, "1 live identities")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

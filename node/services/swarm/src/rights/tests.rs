@@ -336,7 +336,7 @@ fn agent_of_user(request: &api::MintRequest) -> Member {
 
 proptest! {
     #[test]
-    fn extend_any_chain_stays_within_first_mint_and_latest_token(
+    fn extend_any_chain_keeps_the_scopes_and_ends_with_the_longest_token(
         lifetime in 0..900_u32,
         ttl in 0..90_u32,
         is_child: bool,
@@ -359,13 +359,13 @@ proptest! {
                 (agent.membership, agent.ttl) = (plan.membership, plan.credentials.ttl);
             }
             let token = token(scopes, now + seconds);
-            let mut kept = agent.membership.scopes.clone();
-            kept.retain(|scope| token.scopes.contains(scope));
+            let has_all = agent.membership.scopes.iter().all(|scope| token.scopes.contains(scope));
             let extended = extend(&swarm, &agent, "m", &token, &renewal(), at(now));
-            prop_assert_eq!(extended.is_err(), kept.is_empty());
+            let is_in_vain = agent.membership.end == last && token.expires_at > last;
+            prop_assert_eq!(extended.is_ok(), has_all && !is_in_vain);
             let Ok(plan) = extended else { continue };
-            let end = last.min(token.expires_at);
-            let expected = Membership { end, scopes: kept, ..agent.membership.clone() };
+            let end = last.min(token.expires_at).max(agent.membership.end);
+            let expected = Membership { end, ..agent.membership.clone() };
             prop_assert_eq!(&plan.membership, &expected);
             prop_assert_eq!(plan.credentials.ttl, at_most(ttl, 60).min(end - now));
             (agent.membership, agent.ttl) = (plan.membership, plan.credentials.ttl);
