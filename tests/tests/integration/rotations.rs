@@ -30,6 +30,11 @@ fn rotate_compromised_takes_all_rights_from_the_old_root_at_once() -> anyhow::Re
 }
 
 #[test]
+fn rotate_compromised_leader_cannot_write_keys_finishes_without_it() -> anyhow::Result<()> {
+    run("theft_with_broken_key_directory")
+}
+
+#[test]
 fn upstream_revoke_right_after_taint_succeeds() -> anyhow::Result<()> {
     run("upstream")
 }

@@ -114,6 +114,27 @@ theft() {
     administers honest
 }
 
+theft_with_broken_key_directory() {
+    first; two_more
+    for n in 1 2 3; do eventually has_keys "$n" 2; done
+    at 1 bundle show >before.pem
+    local broken other keys
+    broken=$(leader 1) other=$((broken % 3 + 1))
+    keys=$(dirname "$(key_files "$broken" | head -n 1)")
+    # Permissions would not stop root.
+    mv "$keys" away
+    touch "$keys"
+
+    prints 'x509: done; the old keys are revoked' at "$other" rotate -compromised -wait 4m -confirmServer 1 -confirmServer 2 -confirmServer 3
+    eventually is_replaced before.pem
+    eventually verifies "$other" web
+    eventually prints 'agent port is closed' at "$other" cluster members
+
+    rm "$keys"
+    mv away "$keys"
+    eventually verifies "$broken" web
+}
+
 upstream_root() {
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$1" -days 30 -addext keyUsage=keyCertSign,cRLSign -keyout ca.key -out ca.pem
 }

@@ -55,7 +55,7 @@ kinds! {
         runbook: "runbooks/hsm.md#if-a-rotation-fails-or-stalls";
     AUTHORITY_COMPROMISED: "authority_compromised", Critical,
         meaning: "`chancery rotate -compromised` has begun, and keys that may be stolen are still trusted here, by a host or in a downstream cluster.",
-        remedy: "The rotation continues by itself, and `chancery status` shows what it waits for. Reconnect the hosts and clusters that the cause names, or remove them.",
+        remedy: "The rotation continues by itself, and `chancery status` shows what it waits for. Reconnect or remove those that are offline. To end tokens of the old keys before they expire, run `chancery rotate -compromised -force`.",
         runbook: "runbooks/a-stolen-ca-key.md#if-it-does-not-finish";
     TAINTED_AUTHORITY_TRUSTED: "tainted_authority_trusted", Warning,
         meaning: "An administrator has tainted an authority, and has not revoked it. It stays in the trust bundle, so its key can sign valid SVIDs until it expires.",
@@ -71,7 +71,7 @@ kinds! {
         runbook: "runbooks/rotate-an-authority.md#if-it-waits";
     CA_KEY_MISSING: "ca_key_missing", Warning,
         meaning: "The servers share CA keys in files, and this server has not received one of them. It cannot sign with that key, and its full backups are incomplete.",
-        remedy: "It asks the other servers by itself. Check that they run, and that they can reach this server's peer address.",
+        remedy: "It asks the other servers by itself. If the key cannot be stored, repair this server's disk or key directory. Otherwise check that the others run, and that they can reach this server's peer address.",
         runbook: "guides/keys.md#keys-in-files";
     ROOT_KEY_LOST: "root_key_lost", Critical,
         meaning: "No server has the key of the root that signs, so the cluster issues no X.509-SVIDs. It creates no new root by itself, because nobody would trust that.",
