@@ -382,11 +382,12 @@ server_of_another_user() {
 
     chmod 755 . && mkdir -m 755 bin && install "$BIN/chancery" bin
     chown -R --from=root 70001:70001 1
-    setpriv --reuid 70001 --regid 70001 --clear-groups bin/chancery run -config 1/chancery.toml >>1.log 2>&1 </dev/null & PID[1]=$!
-    eventually at 1 agent allow-returns
+    local as_server=(setpriv --reuid 70001 --regid 70001 --clear-groups bin/chancery) socket=(-socketPath "$PWD/1/admin.sock")
+    "${as_server[@]}" run -config 1/chancery.toml >>1.log 2>&1 </dev/null & PID[1]=$!
+    eventually "${as_server[@]}" agent allow-returns "${socket[@]}"
     eventually is_signed_for web
-    eventually prints 'node 1 +entry .* created' at 1 audit search -log admin -limit 0
-    lacks audit_copy_failing at 1 status
+    eventually prints 'node 1 +entry .* created' "${as_server[@]}" audit search -log admin -limit 0 "${socket[@]}"
+    lacks audit_copy_failing "${as_server[@]}" status "${socket[@]}"
 }
 
 "$1"
