@@ -128,7 +128,7 @@ theft_with_broken_key_directory() {
     prints 'x509: done; the old keys are revoked' at "$other" rotate -compromised -wait 4m -confirmServer 1 -confirmServer 2 -confirmServer 3
     eventually is_replaced before.pem
     eventually verifies "$other" web
-    eventually prints 'agent port is closed' at "$other" cluster members
+    eventually prints "^$broken .* not ready " at "$other" cluster members
 
     rm "$keys"
     mv away "$keys"
