@@ -185,11 +185,6 @@ pub fn disk(free_bytes: u64, short: bool) {
     gauge!(names::DISK_SHORT).set(if short { 1.0 } else { 0.0 });
 }
 
-/// Sets the memory of the store's engine.
-pub fn store_memory(bytes: u64) {
-    gauge!(names::STORE_MEMORY).set(approximate(bytes));
-}
-
 /// Sets the time of the last backup, in Unix seconds; 0 if there was none.
 pub fn last_backup(unix_s: u64) {
     gauge!(names::LAST_BACKUP_SECONDS).set(approximate(unix_s));
@@ -388,7 +383,6 @@ mod tests {
             fsync(a_while);
             oldest_write(a_while);
             disk(1 << 30, true);
-            store_memory(1 << 20);
             last_backup(1_700_000_000);
             signature("x509", "a1b2", "memory", true, a_while);
             signing_waits("renewal", 1, true);

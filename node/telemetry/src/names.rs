@@ -38,8 +38,6 @@ pub const OLDEST_WRITE_SECONDS: &str = "chancery_oldest_write_seconds";
 pub const DISK_FREE: &str = "chancery_disk_free_bytes";
 /// Whether free disk space is too low for writes.
 pub const DISK_SHORT: &str = "chancery_disk_short";
-/// Memory of the store's engine.
-pub const STORE_MEMORY: &str = "chancery_store_memory_bytes";
 /// Time of the last backup.
 pub const LAST_BACKUP_SECONDS: &str = "chancery_last_backup_timestamp_seconds";
 /// Log entries that are committed but not applied.
@@ -322,12 +320,6 @@ pub const DECLARED: &[Metric] = &[
         Unit::Count,
         &[],
         "1 while this server refuses writes, because free space is below `storage.min_free_mib` plus a missing reserve file",
-    ),
-    gauge(
-        STORE_MEMORY,
-        Unit::Bytes,
-        &[],
-        "Memory of RocksDB's write buffers, caches and indexes. It grows with every write until a buffer is full, and then drops",
     ),
     gauge(
         LAST_BACKUP_SECONDS,

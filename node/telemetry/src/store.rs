@@ -91,10 +91,6 @@ impl<S: Store> Store for MeteredStore<S> {
         self.inner.prepare_restart()
     }
 
-    fn memory_bytes(&self) -> u64 {
-        self.inner.memory_bytes()
-    }
-
     fn check(&self) -> Result<(), StoreError> {
         self.inner.check()
     }

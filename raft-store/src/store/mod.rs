@@ -145,11 +145,6 @@ pub trait Store: Reader + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Bytes of memory that the engine uses for write buffers, caches and indexes.
-    fn memory_bytes(&self) -> u64 {
-        0
-    }
-
     /// Checks for errors of background work.
     ///
     /// # Errors

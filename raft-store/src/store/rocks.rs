@@ -287,23 +287,6 @@ impl Store for RocksStore {
         Ok(())
     }
 
-    fn memory_bytes(&self) -> u64 {
-        use rocksdb::properties::{
-            BLOCK_CACHE_USAGE, ESTIMATE_TABLE_READERS_MEM, SIZE_ALL_MEM_TABLES,
-        };
-        let own = Column::ALL.into_iter().flat_map(|column| {
-            [SIZE_ALL_MEM_TABLES, ESTIMATE_TABLE_READERS_MEM].map(|name| (column, name))
-        });
-        // Two columns share each cache.
-        let caches = [Column::Log, Column::StateA].map(|column| (column, BLOCK_CACHE_USAGE));
-        own.chain(caches)
-            .filter_map(|(column, name)| {
-                let column = self.handle(column).ok()?;
-                self.db.property_int_value_cf(column, name).ok()?
-            })
-            .sum()
-    }
-
     /// Errors of flushes and compactions would otherwise stay hidden until the next write.
     fn check(&self) -> Result<(), StoreError> {
         let failed = self
@@ -401,20 +384,6 @@ mod tests {
         assert_eq!(log_bytes(), 0);
         let store = RocksStore::open(&path).unwrap();
         assert_eq!(store.get(Column::Raft, b"key").unwrap(), Some(vec![7; 100]));
-    }
-
-    #[test]
-    fn memory_bytes_counts_the_used_part_of_a_write_buffer() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = RocksStore::create(&dir.path().join("store")).unwrap();
-        let before = store.memory_bytes();
-        let mut batch = Batch::default();
-        for key in 0..4096u32 {
-            batch.put(Column::StateA, key.to_be_bytes(), [7; 1024]);
-        }
-        store.write(batch, Durability::Buffered).unwrap();
-        let grown = store.memory_bytes() - before;
-        assert!((4 << 20..8 << 20).contains(&grown), "{grown} bytes");
     }
 
     #[test]

@@ -3,7 +3,6 @@
 import os
 import re
 import time
-import urllib.request
 from collections import defaultdict
 from contextlib import suppress
 from itertools import pairwise
@@ -22,7 +21,6 @@ GROWTH_MAX = {"memory, MB": 4, "RocksDB, MB": 34, "descriptors": 10, "disk, MB":
 # Logs and buffers fill and are emptied again, so their peaks are compared. The other memory has brief peaks of 10 MB and
 # more, which a sample catches only by chance.
 SUMMARY = {"memory, MB": fmean, "RocksDB, MB": max, "descriptors": max, "disk, MB": max}
-WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 class Usage:
@@ -38,7 +36,7 @@ class Usage:
             process = Path(f"/proc/{daemon.process.pid}")
             # Without the pages of the program, which the kernel loads and drops as it likes.
             memory = int(re.search(r"RssAnon:\s+(\d+)", (process / "status").read_text())[1]) * 1024
-            store = store_memory(daemon) if isinstance(daemon, Node) else 0
+            store = write_buffers(process) if isinstance(daemon, Node) else 0
             values = [(memory - store) / 1e6, store / 1e6, len(os.listdir(process / "fd")), size_of(daemon.home / "data") / 1e6]
             for resource, value in zip(GROWTH_MAX, values, strict=True):
                 self.samples[daemon.name, resource].append(value)
@@ -57,11 +55,17 @@ class Usage:
         return growing
 
 
-def store_memory(node: Node) -> float:
-    """Bytes that RocksDB uses; 0 if the release does not report them."""
-    with WITHOUT_PROXY.open(f"http://{node.metrics}/metrics", timeout=60) as page:
-        found = re.search(r"^chancery_store_memory_bytes (\S+)", page.read().decode(), re.MULTILINE)
-    return float(found[1]) if found else 0
+def write_buffers(process: Path) -> int:
+    """Resident bytes of RocksDB's write buffers, with the threads' stacks. Its own figures count a buffer as full from the start.
+
+    glibc maps each large block by itself, and the kernel accounts for those (the flag `ac`). jemalloc, which has the
+    memory of the Rust code, and glibc's arenas map without that.
+    """
+    size = 0
+    for mapping in re.findall(r"^\S+ rw-p \S+ 00:00 0 *\n.*?^VmFlags:[^\n]*", (process / "smaps").read_text(), re.MULTILINE | re.DOTALL):
+        if "ac" in mapping.rpartition("VmFlags:")[2].split():
+            size += int(re.search(r"^Anonymous: +(\d+)", mapping, re.MULTILINE)[1]) * 1024
+    return size
 
 
 def size_of(folder: Path) -> int:

@@ -22,7 +22,6 @@ class Node(Daemon):
         super().__init__(name, home, version)
         self.api = f"127.0.0.1:{next(ports)}"
         self.peer = f"127.0.0.1:{next(ports)}"
-        self.metrics = self.api.replace("127.0.0.1", "127.0.0.2")
         self.socket = home / "api.sock"
         self.environment: dict[str, str] = {}
         # Held during a restart, so that writers choose another node.
@@ -63,7 +62,6 @@ class Cluster:
         self.servers = json.dumps([node.api for node in self.nodes])
         # Further keys of [issuance], and further sections.
         self.settings = ""
-        self.has_metrics = False
         (home / "secret").write_text(secrets.token_hex(32))
         for node in self.nodes:
             cleanup.callback(node.stop)
@@ -112,11 +110,9 @@ class Cluster:
 
     def configure(self, node: Node, rest: str) -> None:
         """Writes the configuration, with the sections in `rest` at its end."""
-        metrics = f'metrics.address = "{node.metrics}"' if self.has_metrics else ""
         node.config.write_text(f"""
             trust_domain = "example.org"
             data_dir = "{node.home}/data"
-            {metrics}
             [api]
             address = "{node.api}"
             admin_socket = "{node.socket}"

@@ -174,10 +174,6 @@ impl<S: Store> Store for GatedStore<S> {
         self.inner.prepare_restart()
     }
 
-    fn memory_bytes(&self) -> u64 {
-        self.inner.memory_bytes()
-    }
-
     fn check(&self) -> Result<(), StoreError> {
         self.inner.check()
     }

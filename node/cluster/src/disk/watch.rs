@@ -84,10 +84,7 @@ async fn watch_space(
             tokio::time::sleep(until_next(&**consensus.clock(), SPACE_INTERVAL)).await;
         }
         let (disk_, store_) = (disk.clone(), Arc::clone(store));
-        let mut measuring = tokio::task::spawn_blocking(move || {
-            chancery_telemetry::store_memory(store_.memory_bytes());
-            (store_.check(), measure(&disk_))
-        });
+        let mut measuring = tokio::task::spawn_blocking(move || (store_.check(), measure(&disk_)));
         let measured = loop {
             if let Ok(measured) = tokio::time::timeout(MEASURE_LIMIT, &mut measuring).await {
                 break measured;
