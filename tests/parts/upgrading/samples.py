@@ -88,8 +88,6 @@ class DiskCluster(Cluster):
             f"host group host/{self.name}/kept",
             "department create shop -allowParent /shared -anyProcess -allowNamespace shop -allowClaim team=shop -allowIP 192.0.2.0/24",
             "invite host later -count 2",
-            f"lock -spiffeID {DOMAIN}/values -reason review",
-            f"unlock -spiffeID {DOMAIN}/values",
             "rotate -kind jwt",
         ]:
             node.call(command)
