@@ -256,7 +256,7 @@ async fn restore_backup_from_date_far_ahead_keeps_the_root() -> anyhow::Result<(
     scene.set_clock(0)?;
     for words in [
         &["cluster", "rejoin", "-yes"][..],
-        &["backup", "restore", "-file", &file],
+        &["backup", "restore", "-acceptIncompleteLog", "-file", &file],
     ] {
         eventually("the data directory is unlocked", LIMIT, || async {
             let mut command =
