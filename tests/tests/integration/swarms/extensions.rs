@@ -127,8 +127,8 @@ async fn extend_by_own_minter_moves_the_end_and_keeps_the_scopes() -> anyhow::Re
     let long = token(&provider, "alice", "read write", now() + 3_600)?;
     ensure!(extend(&first, &mut agent, &long).await? == ["read", "write"]);
     ensure!(agent.identity.ends_at == minted_at + 600);
-    let in_vain = extend(&first, &mut agent, &long).await;
-    refused(in_vain, Code::PermissionDenied, "swarm update s -lifetime")?;
+    let at_limit = extend(&first, &mut agent, &long).await;
+    refused(at_limit, Code::PermissionDenied, "swarm update s -lifetime")?;
     let trace = cli(
         &scene,
         &format!("audit trace {} -output json", agent.identity.wit),

@@ -361,8 +361,8 @@ proptest! {
             let token = token(scopes, now + seconds);
             let has_all = agent.membership.scopes.iter().all(|scope| token.scopes.contains(scope));
             let extended = extend(&swarm, &agent, "m", &token, &renewal(), at(now));
-            let is_in_vain = agent.membership.end == last && token.expires_at > last;
-            prop_assert_eq!(extended.is_ok(), has_all && !is_in_vain);
+            let is_at_limit = agent.membership.end == last && token.expires_at > last;
+            prop_assert_eq!(extended.is_ok(), has_all && !is_at_limit);
             let Ok(plan) = extended else { continue };
             let end = last.min(token.expires_at).max(agent.membership.end);
             let expected = Membership { end, ..agent.membership.clone() };
