@@ -17,11 +17,14 @@ pub(crate) fn run_with(
     programs: &[(&str, &Path)],
 ) -> anyhow::Result<()> {
     let (dir, ports) = (tempfile::tempdir()?, Ports::reserve()?);
+    // An agent deletes the expired caches in its folder, and some scenarios set the clock ahead.
+    let runtime_dir = tempfile::tempdir_in("/dev/shm")?;
     let output = Command::new("bash")
         .arg(root().join("tests/tests/integration").join(script))
         .arg(scenario)
         .current_dir(dir.path())
         .env("BIN", bin_dir()?)
+        .env("RUNTIME_DIRECTORY", runtime_dir.path())
         .env("PORT", ports.first().to_string())
         .env("SPIRE_PORT", ports.for_spire_config().to_string())
         .env("MODULE", softhsm_module()?)

@@ -25,6 +25,7 @@ pub(super) struct Daemon {
     /// The admin socket of a server, or the Workload API.
     pub(super) socket: PathBuf,
     _process: Child,
+    _runtime_dir: tempfile::TempDir,
 }
 
 /// Runs a `chancery` command, whose words have no spaces, and returns its output.
@@ -111,8 +112,11 @@ async fn start(home: &Path, words: &[&str], config: &str, socket: &str) -> anyho
         true => clock::environment(home)?,
         false => Vec::new(),
     };
+    // An agent whose clock is ahead would delete the caches of other tests' agents.
+    let runtime_dir = tempfile::tempdir_in("/dev/shm")?;
     let process = Command::new(bin_dir()?.join(words[0]))
         .envs(clock)
+        .env("RUNTIME_DIRECTORY", runtime_dir.path())
         .args(&words[1..])
         .args(["run", "-config"])
         .arg(file)
@@ -131,5 +135,6 @@ async fn start(home: &Path, words: &[&str], config: &str, socket: &str) -> anyho
     Ok(Daemon {
         socket,
         _process: process,
+        _runtime_dir: runtime_dir,
     })
 }
