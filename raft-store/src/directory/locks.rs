@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use chancery_identity::locks::{LOCKED, RefusedIds};
 
+use super::departments::Counts;
 use super::{Directory, value_of};
 use crate::model::{Entry, Lock, LockKind};
 use crate::standing::IdRights;
@@ -18,12 +19,20 @@ pub struct Locks {
     /// By row key.
     records: BTreeMap<Vec<u8>, Lock>,
     refused: Arc<RefusedIds>,
+    /// Number of records by the path of their target, in any trust domain.
+    paths: Counts,
 }
 
 impl Locks {
     /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
+    }
+
+    /// Whether a lock or a rekey may have the SPIFFE ID with this path; `false` is certain. Unlike a lookup by the whole
+    /// ID it allocates nothing, so it can run for each entry of each agent.
+    pub fn may_concern(&self, path: &str) -> bool {
+        self.paths.get(path) > 0
     }
 
     /// Those after this row key; all after the empty one.
@@ -38,7 +47,7 @@ impl Locks {
             .take_while(move |lock| lock.kind() == kind && lock.target == target)
     }
 
-    /// What verifiers refuse.
+    /// What verifiers refuse. While a caller holds a clone, a change moves it to another address.
     pub fn refused_ids(&self) -> &Arc<RefusedIds> {
         &self.refused
     }
@@ -48,10 +57,17 @@ impl Locks {
         let target = match value_of::<Lock>(Table::Locks, value)? {
             Some(lock) => {
                 let target = lock.target.clone();
-                self.records.insert(key.to_vec(), lock);
+                self.paths.add(path_of(&target));
+                if let Some(old) = self.records.insert(key.to_vec(), lock) {
+                    self.paths.remove(path_of(&old.target));
+                }
                 target
             }
-            None => self.records.remove(key).unwrap_or_default().target,
+            None => {
+                let target = self.records.remove(key).unwrap_or_default().target;
+                self.paths.remove(path_of(&target));
+                target
+            }
         };
         let locks = self.of(LockKind::Id, &target).map(|_| LOCKED);
         let rekeys = self.of(LockKind::Rekey, &target).map(|r| r.refuse_before);
@@ -61,6 +77,12 @@ impl Locks {
         }
         Ok(())
     }
+}
+
+/// Empty if the target is no SPIFFE ID with a path.
+fn path_of(target: &str) -> &str {
+    let rest = target.strip_prefix("spiffe://").unwrap_or_default();
+    rest.find('/').map_or("", |at| &rest[at..])
 }
 
 impl Directory {
@@ -76,12 +98,12 @@ impl Directory {
 
     /// Whether the SPIFFE ID with this path is locked.
     pub(crate) fn is_locked(&self, path: &str) -> bool {
-        !self.locks.is_empty() && self.locks.refused.is_locked(&self.spiffe_id(path))
+        self.locks.may_concern(path) && self.locks.refused.is_locked(&self.spiffe_id(path))
     }
 
     /// The Unix second from which credentials with this path count as renewed; 0 without a rekey.
     pub fn rekeyed_at(&self, path: &str) -> i64 {
-        if self.locks.is_empty() {
+        if !self.locks.may_concern(path) {
             return 0;
         }
         let id = self.spiffe_id(path);
@@ -102,5 +124,36 @@ impl Directory {
             }
         }
         entries
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn may_concern_is_true_while_any_record_has_the_path() -> Result<(), StoreError> {
+        let [lock, rekey] = [LockKind::Id, LockKind::Rekey].map(|kind| Lock {
+            kind: kind.into(),
+            target: "spiffe://example.org/shop/web".into(),
+            ..Lock::default()
+        });
+        let mut locks = Locks::default();
+        for (record, is_stored, expected) in [
+            (&lock, true, true),
+            (&lock, true, true),
+            (&rekey, true, true),
+            (&lock, false, true),
+            (&lock, false, true),
+            (&rekey, false, false),
+        ] {
+            let row = is_stored.then(|| record.encode_to_vec());
+            locks.absorb(&record.row_key(), row.as_deref())?;
+            assert_eq!(locks.may_concern("/shop/web"), expected);
+            assert!(!locks.may_concern("/shop"));
+        }
+        Ok(())
     }
 }

@@ -204,3 +204,40 @@ async fn entry_create_with_wait_returns_after_agents_sync() -> anyhow::Result<()
     ensure!(created? == ("1".into(), "1".into()));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lock_reaches_more_streams_than_a_node_wakes_at_once() -> anyhow::Result<()> {
+    const WEB: &str = "spiffe://example.org/web";
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        ..Options::default()
+    })?;
+    let node = &cluster.nodes()[0];
+    let mut watchers = Vec::new();
+    for number in 0..33 {
+        let agent = agent(&cluster, node).await?;
+        if number == 0 {
+            let web = entry(&cluster, agent.path(), "web");
+            cluster.create(node, vec![web]).await?;
+        }
+        for _ in 0..2 {
+            let first = SubscribeRequest {
+                accepts_locks: true,
+                ..SubscribeRequest::default()
+            };
+            let mut watcher = Watcher::open(&agent, node, first).await?;
+            ensure!(watcher.next().await?.anew);
+            watchers.push(watcher);
+        }
+    }
+    let locked = cluster.cli(node, &["lock", "-spiffeID", WEB, "-reason", "stolen"])?;
+    ensure!(locked.status.success(), "{}", text(&locked));
+    for (number, watcher) in watchers.iter_mut().enumerate() {
+        let update = watcher.next().await?;
+        let refused = update.refused_ids.context("the update has no locks")?;
+        ensure!(refused.issued_before.get(WEB) == Some(&i64::MAX));
+        ensure!(update.removed_entries.len() == usize::from(number < 2));
+    }
+    Ok(())
+}

@@ -39,16 +39,18 @@ impl Planner<'_> {
             |agent| vec![agent],
         );
         hosts.retain(|agent| self.sight.has_agent(directory, agent));
-        add_hit(
+        add_counted_hit(
             effect,
             "hosts",
+            hosts.len(),
             hosts
                 .iter()
                 .map(|agent| host_name(directory, self.sight, &agent.path)),
         );
-        add_hit(
+        add_counted_hit(
             effect,
             "entries",
+            entries.len(),
             entries
                 .iter()
                 .map(|entry| format!("{} ({})", entry.id, entry.spiffe_path)),
@@ -258,14 +260,22 @@ impl Planner<'_> {
 }
 
 pub(crate) fn add_hit(effect: &mut api::Effect, kind: &str, names: impl Iterator<Item = String>) {
-    let mut names = Vec::from_iter(names);
-    let count = names.len() as u64;
-    names.truncate(IDS_MAX);
+    let names = Vec::from_iter(names);
+    add_counted_hit(effect, kind, names.len(), names.into_iter());
+}
+
+/// Takes only the names that it shows.
+fn add_counted_hit(
+    effect: &mut api::Effect,
+    kind: &str,
+    count: usize,
+    names: impl Iterator<Item = String>,
+) {
     if count > 0 {
         effect.hits.push(api::Hit {
             kind: kind.to_owned(),
-            names,
-            count,
+            names: names.take(IDS_MAX).collect(),
+            count: count as u64,
         });
     }
 }

@@ -29,7 +29,8 @@ impl Details {
         if locks.is_empty() {
             return Self::default();
         }
-        let rekeys = entries.iter().filter_map(|entry| {
+        let concerned = entries.iter().filter(|e| locks.may_concern(&e.spiffe_path));
+        let rekeys = concerned.filter_map(|entry| {
             let id = directory.spiffe_id(&entry.spiffe_path);
             let cutoffs: Vec<_> = locks
                 .of(LockKind::Rekey, &id)

@@ -19,6 +19,7 @@ mod admin_ids;
 mod agent_state;
 mod heartbeats;
 mod wait_agents;
+mod wakeups;
 mod watchers;
 
 use std::collections::VecDeque;
@@ -252,7 +253,7 @@ impl Subscription {
                 }
                 () = self.leaving.told() => return Ok(None),
                 () = self.rebalance.expired() => return Ok(None),
-                () = self.stream.watcher.changed.notified() => self.refresh().await?,
+                () = self.stream.watcher.changed.notify.notified() => self.refresh().await?,
                 Some(heartbeat) = OptionFuture::from(self.beats.as_mut().map(Beats::next)) => {
                     if self.kept.as_ref().is_some_and(KeptOpen::is_due) {
                         if self.needs_new_call() {

@@ -3,12 +3,16 @@
 //! One task reads the change feed. For each changed entry it walks up the chain of parents to the
 //! agents that are authorized for the entry, and wakes their streams only. Changes that arrive
 //! together are processed together.
+//!
+//! Some changes go to all agents, such as the IDs that verifiers must refuse. The agents that have
+//! entries of such an ID receive it first.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chancery_api::chancery::peer::v1::{ReachRequest, ReachResponse};
+use chancery_identity::locks::RefusedIds;
 use chancery_inspect::{Contacts, OpenContact};
 use chancery_raft_store::directory::EntryOwners;
 use chancery_raft_store::model::Entry;
@@ -21,6 +25,7 @@ use chancery_cluster::state_handle::StateHandle;
 
 use super::AdminPaths;
 use super::agent_state::is_below_upstream;
+use super::wakeups::{Priority, Wakeup, Wakeups};
 
 /// Streams per agent. An agent needs one; if it opens more than this, the oldest is closed.
 const STREAMS_MAX: usize = 3;
@@ -50,7 +55,7 @@ struct Progress {
 pub(super) struct Watcher {
     agent_path: String,
     /// Wakes the stream after a change that may affect the agent.
-    pub(super) changed: Notify,
+    pub(super) changed: Arc<Wakeup>,
     /// Asks the stream to end.
     pub(super) close: Notify,
     progress: watch::Sender<Progress>,
@@ -84,6 +89,7 @@ type Streams = HashMap<String, Vec<Arc<Watcher>>>;
 pub struct Watches {
     state: StateHandle,
     streams: Arc<Mutex<Streams>>,
+    wakeups: Wakeups,
     contacts: Contacts,
     admin_paths: Arc<Mutex<AdminPaths>>,
 }
@@ -94,9 +100,12 @@ impl Watches {
         let watches = Self {
             state,
             streams: Arc::default(),
+            wakeups: Wakeups::default(),
             contacts,
             admin_paths: Arc::new(Mutex::new(admin_paths)),
         };
+        let wakeups = watches.wakeups.clone();
+        tokio::spawn(async move { wakeups.run().await });
         tokio::spawn(watches.clone().run());
         watches
     }
@@ -133,7 +142,7 @@ impl Watches {
     pub(super) fn open(&self, agent_path: &str) -> Option<OpenStream> {
         let watcher = Arc::new(Watcher {
             agent_path: agent_path.to_owned(),
-            changed: Notify::new(),
+            changed: Arc::default(),
             close: Notify::new(),
             progress: watch::Sender::new(Progress::default()),
         });
@@ -156,6 +165,7 @@ impl Watches {
     }
 
     async fn run(self) {
+        let mut refused = Arc::clone(self.state.local().locks().refused_ids());
         let mut feed = self.state.registry().subscribe();
         let mut checks = environment::ticks(&**self.state.consensus().clock(), CHECK_INTERVAL);
         loop {
@@ -182,6 +192,9 @@ impl Watches {
             }
             // Below an upstream CA, the trust bundle does not change with the cluster's own CAs.
             changes.for_all |= changes.has_authorities && is_below_upstream(&self.state.local());
+            if changes.has_locks {
+                changes.add_refused_ids(&self.state.local(), &mut refused);
+            }
             if changes.is_any() {
                 self.wake(&changes);
             }
@@ -190,21 +203,22 @@ impl Watches {
 
     /// Wakes the streams of the agents that these changes affect.
     fn wake(&self, changes: &FeedChanges) {
-        let notify = |watcher: &Arc<Watcher>| watcher.changed.notify_one();
-        if changes.for_all {
-            return self.streams().values().flatten().for_each(notify);
-        }
         let directory = self.state.local();
         let owners = changes.entry_owners(&directory).agents(&directory);
-        let paths = owners
-            .iter()
-            .map(|agent| &agent.path)
-            .chain(&changes.agents);
         let streams = self.streams();
-        paths
-            .filter_map(|path| streams.get(path))
+        // The stream of a locked host must end at once.
+        let changed = changes.agents.iter().filter_map(|path| streams.get(path));
+        changed
             .flatten()
-            .for_each(notify);
+            .for_each(|watcher| watcher.changed.notify.notify_one());
+        let own = owners.iter().filter_map(|agent| streams.get(&agent.path));
+        let own = Vec::from_iter(own.flatten().map(|watcher| &watcher.changed));
+        drop(directory);
+        self.wakeups.wake(&own, Priority::Own);
+        if changes.for_all {
+            let all = Vec::from_iter(streams.values().flatten().map(|watcher| &watcher.changed));
+            self.wakeups.wake(&all, Priority::Fleet);
+        }
     }
 
     /// Waits, at most for `limit`, until the agents that watch this node and are authorized for one
@@ -229,18 +243,20 @@ impl Watches {
             let streams = self.streams();
             let affected = owners.agents(&directory).into_iter();
             // An agent reads its newest stream.
-            let last = affected.filter_map(|agent| streams.get(&agent.path)?.last());
+            let last =
+                Vec::from_iter(affected.filter_map(|agent| streams.get(&agent.path)?.last()));
+            // `index` may be later than the last change for an agent; its stream has to
+            // evaluate the state again to reach it.
+            let wakeups = Vec::from_iter(last.iter().map(|watcher| &watcher.changed));
+            self.wakeups.wake(&wakeups, Priority::Own);
             let progress = |watcher: &Arc<Watcher>| {
-                // `index` may be later than the last change for this agent; the stream has to
-                // evaluate the state again to reach it.
-                watcher.changed.notify_one();
                 let agent = directory.agent(&watcher.agent_path);
                 (
                     agent.map_or(0, |a| a.sequence),
                     watcher.progress.subscribe(),
                 )
             };
-            last.map(progress).collect()
+            last.into_iter().map(progress).collect()
         };
         let watching = u32::try_from(progress.len()).unwrap_or(u32::MAX);
         let each = progress
@@ -287,6 +303,8 @@ struct FeedChanges {
     for_all: bool,
     /// The cluster's authorities have changed, or which of them count as stolen.
     has_authorities: bool,
+    /// Locks or rekeys have changed. Their effects on agents and entries are changes of their own.
+    has_locks: bool,
     /// Paths of changed agents.
     agents: BTreeSet<String>,
     /// IDs of created and updated entries.
@@ -295,6 +313,8 @@ struct FeedChanges {
     before: Vec<Arc<Entry>>,
     /// Paths that gained or lost the role `administrator`.
     administrators: BTreeSet<String>,
+    /// Paths of the SPIFFE IDs that were locked, unlocked or rekeyed.
+    refused: BTreeSet<String>,
 }
 
 impl FeedChanges {
@@ -311,9 +331,9 @@ impl FeedChanges {
             ChangeKind::AdministratorChanged(path) => {
                 self.administrators.insert(path);
             }
+            ChangeKind::LocksChanged => self.has_locks = true,
             ChangeKind::BundleChanged
             | ChangeKind::EstateChanged
-            | ChangeKind::LocksChanged
             | ChangeKind::SwarmCreated
             | ChangeKind::FederatedBundleSet(_)
             | ChangeKind::FederatedBundleRemoved(_)
@@ -336,6 +356,22 @@ impl FeedChanges {
         }
     }
 
+    /// Adds the changes of the refused IDs since `known`, and updates that.
+    fn add_refused_ids(&mut self, directory: &Directory, known: &mut Arc<RefusedIds>) {
+        let now = directory.locks().refused_ids();
+        // Equal content is not enough: a stream may have sent a lock that has ended since.
+        if Arc::ptr_eq(now, known) {
+            return;
+        }
+        self.for_all = true;
+        let root = directory.spiffe_id("");
+        let paths = now
+            .changes_since(known)
+            .filter_map(|(id, _)| id.strip_prefix(&root));
+        self.refused.extend(paths.map(str::to_owned));
+        *known = Arc::clone(now);
+    }
+
     fn is_any(&self) -> bool {
         self.for_all
             || !self.agents.is_empty()
@@ -344,7 +380,7 @@ impl FeedChanges {
             || !self.administrators.is_empty()
     }
 
-    /// The agents that are or were authorized for the changed entries, or for an ID whose rights changed.
+    /// The agents that are or were authorized for the changed entries, or for an ID whose rights or locks changed.
     fn entry_owners(&self, directory: &Directory) -> EntryOwners {
         let changed = self
             .set
@@ -356,6 +392,7 @@ impl FeedChanges {
             .filter(|entry| entry.admin || entry.downstream)
             .map(|entry| entry.spiffe_path.as_str())
             .chain(self.administrators.iter().map(String::as_str))
+            .chain(self.refused.iter().map(String::as_str))
             .collect();
         let same_id = with_rights
             .into_iter()
@@ -365,10 +402,70 @@ impl FeedChanges {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use chancery_raft_store::FeedIndex;
+    use chancery_raft_store::model::{Agent, Lock, LockKind};
+    use chancery_raft_store::view::Table;
+    use prost::Message as _;
 
     use super::*;
+
+    #[test]
+    fn add_refused_ids_wakes_all_only_for_a_changed_list_and_the_holders_first() {
+        let mut directory = Directory::default();
+        for (sequence, name) in [(1, "web"), (2, "db")] {
+            let agent = Agent {
+                path: format!("/host/{name}"),
+                sequence,
+                ..Agent::default()
+            };
+            let entry = Entry {
+                id: name.into(),
+                sequence,
+                parent_path: agent.path.as_str().into(),
+                spiffe_path: format!("/{name}").into(),
+                ..Entry::default()
+            };
+            for (key, row) in [
+                (
+                    Table::Agents.key(agent.path.as_bytes()),
+                    agent.encode_to_vec(),
+                ),
+                (Table::Entries.key(name.as_bytes()), entry.encode_to_vec()),
+            ] {
+                directory.absorb_row(&key, Some(&row)).unwrap();
+            }
+        }
+        let lock = |kind: LockKind, target, reason: &str| Lock {
+            kind: kind.into(),
+            target,
+            reason: reason.into(),
+            ..Lock::default()
+        };
+        let web = |reason| lock(LockKind::Id, directory.spiffe_id("/web"), reason);
+        let (web, web_again) = (web("stolen"), web("still stolen"));
+        let person = lock(LockKind::Person, "user:corp:bob".into(), "left");
+        let mut known = Arc::clone(directory.locks().refused_ids());
+        // Returns whether all streams wake, and which wake first.
+        let mut wakes = |writes: &[(&Lock, bool)]| {
+            for (lock, is_stored) in writes {
+                let row = is_stored.then(|| lock.encode_to_vec());
+                let key = Table::Locks.key(&lock.row_key());
+                directory.absorb_row(&key, row.as_deref()).unwrap();
+            }
+            let mut changes = FeedChanges::default();
+            changes.add_refused_ids(&directory, &mut known);
+            let first = changes.entry_owners(&directory).agents(&directory);
+            let first = Vec::from_iter(first.iter().map(|agent| agent.sequence));
+            (changes.is_any(), first)
+        };
+        assert_eq!(wakes(&[(&person, true)]), (false, vec![]));
+        assert_eq!(wakes(&[(&web, true)]), (true, vec![1]));
+        assert_eq!(wakes(&[(&web_again, true)]), (false, vec![]));
+        assert_eq!(wakes(&[(&web, false)]), (true, vec![1]));
+        assert_eq!(wakes(&[(&web, true), (&web, false)]), (true, vec![]));
+    }
 
     #[test]
     fn add_change_of_a_department_wakes_no_stream_unless_the_estate_changes() {
