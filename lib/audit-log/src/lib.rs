@@ -39,6 +39,7 @@ mod checkpoint;
 pub mod copies;
 mod event;
 mod extract;
+mod index;
 mod layout;
 mod merkle;
 mod names;
@@ -53,6 +54,7 @@ mod tests;
 
 pub use checkpoint::{Checkpoint, PublicKey, SigningKey};
 pub use event::{Event, Events, fingerprint, join_token_name};
+pub use index::Index;
 pub use layout::{find_directories, writers};
 pub use names::{LogName, Origin, SegmentName, Writer};
 pub use timestamp::Timestamp;

@@ -4,6 +4,7 @@ mod archive;
 mod copies;
 mod extracts;
 mod forgeries;
+mod index;
 mod read;
 mod verify;
 mod write;

@@ -56,7 +56,7 @@ use std::time::Duration;
 use chancery_audit_log::redact;
 pub use chancery_audit_log::redact::text as redact;
 use chancery_audit_log::write::{Log, Retention};
-use chancery_audit_log::{Checkpoint, PublicKey, SigningKey, Timestamp, Writer};
+use chancery_audit_log::{Checkpoint, Index, PublicKey, SigningKey, Timestamp, Writer};
 pub use chancery_audit_log::{Event, Events, LogName, fingerprint};
 use chancery_base::environment::{self, Stopwatch};
 use chancery_base::lock;
@@ -95,6 +95,8 @@ struct Inner {
     signed: watch::Sender<[Option<Checkpoint>; 4]>,
     /// Set by [`Audit::start`].
     files: OnceLock<Files>,
+    /// The other logs have none: `issuance` has too many events, and the rest too few.
+    admin_index: Arc<Index>,
     outages: Mutex<Outages>,
     refusals: Mutex<RefusalLimits>,
     space: Space,
@@ -124,6 +126,7 @@ impl Audit {
             gathered: Mutex::default(),
             signed: watch::Sender::default(),
             files: OnceLock::new(),
+            admin_index: Arc::default(),
             outages: Mutex::default(),
             refusals: Mutex::default(),
             sign_requests: OnceLock::new(),
@@ -155,7 +158,9 @@ impl Audit {
             let retention = Retention { bytes, age };
             let log = Log::new(&settings.directory, name, Arc::clone(&key), retention);
             match name {
-                LogName::Admin => log.protecting(protected::is_cluster_wide),
+                LogName::Admin => log
+                    .protecting(protected::is_cluster_wide)
+                    .indexed(Arc::clone(&self.inner.admin_index)),
                 _ => log,
             }
         };

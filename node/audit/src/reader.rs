@@ -210,9 +210,10 @@ impl Reader {
         // A change that was just acknowledged must be found.
         self.changes.written().await;
         let obstacle = self.audit().outage(log);
+        let index = (log == LogName::Admin).then(|| Arc::clone(&self.audit().inner.admin_index));
         let mut page = self
             .scan(&format!("the {log} log"), move |directory| {
-                read::page(directory, log, start, &filter)
+                read::indexed_page(directory, log, start, &filter, index.as_deref())
             })
             .await?;
         page.warnings.extend(obstacle);

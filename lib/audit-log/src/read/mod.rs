@@ -13,7 +13,7 @@ use serde::Deserialize;
 pub use self::cursor::Cursor;
 pub use self::filter::{Filter, Match};
 pub use self::merge::Merge;
-pub use self::scan::{last_change, page};
+pub use self::scan::{indexed_page, last_change, page};
 use crate::event::Head;
 use crate::{Origin, SegmentName, Timestamp};
 

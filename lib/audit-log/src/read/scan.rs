@@ -1,4 +1,4 @@
-//! Searches the files of one log. There is no index: it reads every bundle within the time range.
+//! Searches the files of one log. It reads every bundle within the time range that no [`Index`] rules out.
 
 use std::io;
 use std::path::Path;
@@ -7,25 +7,47 @@ use std::time::Duration;
 use chancery_base::environment::Stopwatch;
 
 use super::filter::Matcher;
-use super::{Change, Filter, Page, Position, Record, Start};
+use super::{Change, Filter, Match, Page, Position, Record, Start};
 use crate::bundle::{Frame, frames};
 use crate::event::Head;
 use crate::extract::{Extract, Extracts};
+use crate::index::Key;
 use crate::layout::{SegmentDir, segments};
 use crate::merkle::WIDTH;
-use crate::{Checkpoint, LogName, Origin, SegmentName, Timestamp, Writer};
+use crate::{Checkpoint, Index, LogName, Origin, SegmentName, Timestamp, Writer};
 
 /// A page ends after this many bytes of events, or after this time.
 const PAGE_BYTES: usize = 512 << 10;
 const PAGE_TIME: Duration = Duration::from_secs(1);
 /// Most warnings of a page.
 const WARNINGS_MAX: usize = 8;
+/// Name of the event about a period in which the node could not write events.
+const LOST: &str = "events_lost";
 
 /// One page of the log `log` in the audit directory `directory`. A server may write to it meanwhile.
 ///
 /// # Errors
 /// A file exists, but cannot be read.
 pub fn page(directory: &Path, log: LogName, start: Start, filter: &Filter) -> io::Result<Page> {
+    indexed_page(directory, log, start, filter, None)
+}
+
+/// The same with the index of that log, which it uses and completes if the first match is no prefix.
+///
+/// # Errors
+/// As [`page`].
+pub fn indexed_page(
+    directory: &Path,
+    log: LogName,
+    start: Start,
+    filter: &Filter,
+    index: Option<&Index>,
+) -> io::Result<Page> {
+    let exact = filter.matches.first().filter(|first| !first.is_prefix);
+    let keys = |first: &Match| {
+        let values = first.values.iter().map(String::as_str);
+        values.chain([LOST]).map(Key::of).collect()
+    };
     let log_dir = directory.join(log.as_str());
     let names = segments(&log_dir)?;
     let from = match start {
@@ -37,6 +59,7 @@ pub fn page(directory: &Path, log: LogName, start: Start, filter: &Filter) -> io
         log,
         filter,
         matcher: Matcher::new(&filter.matches),
+        index: index.and_then(|index| Some((index, keys(exact?)))),
         began: Stopwatch::start(),
         bytes: 0,
         page: Page {
@@ -108,6 +131,8 @@ struct Scan<'a> {
     log: LogName,
     filter: &'a Filter,
     matcher: Matcher,
+    /// With the values of which a bundle needs one to be read.
+    index: Option<(&'a Index, Vec<Key>)>,
     began: Stopwatch,
     bytes: usize,
     page: Page,
@@ -212,7 +237,11 @@ impl Scan<'_> {
             {
                 return Ok(());
             }
-            dir.read_bundle(number, &mut bundle)?;
+            if !self.read_bundle(dir, at, signed, &mut bundle)? {
+                at.index = (number + 1) * WIDTH;
+                self.page.next = Some(at);
+                continue;
+            }
             self.warn_of_lost(&bundle);
             let may_match = self.matcher.may_match_in(&bundle);
             let unread = frames(&bundle).take(WIDTH as usize);
@@ -240,6 +269,34 @@ impl Scan<'_> {
                 return Ok(());
             }
         }
+    }
+
+    /// Reads the bundle at a position. Returns false instead if it is full and has nothing for this search.
+    fn read_bundle(
+        &self,
+        dir: &SegmentDir,
+        at: Position,
+        signed: u64,
+        bundle: &mut Vec<u8>,
+    ) -> io::Result<bool> {
+        let number = at.index / WIDTH;
+        let place = (at.segment, number);
+        let known = self
+            .index
+            .as_ref()
+            .and_then(|(index, keys)| index.may_have(place, keys));
+        if known == Some(false) {
+            return Ok(false);
+        }
+        dir.read_bundle(number, bundle)?;
+        if let Some((index, _)) = &self.index
+            && known.is_none()
+            && number < signed / WIDTH
+            && frames(bundle).take_while(|frame| frame.is_intact).count() as u64 == WIDTH
+        {
+            index.add(place, bundle);
+        }
+        Ok(true)
     }
 
     /// Adds an event if it is within the time range.
@@ -270,13 +327,12 @@ impl Scan<'_> {
 
     /// Warns of the periods after `since` in which the node could not write events.
     fn warn_of_lost(&mut self, bundle: &[u8]) {
-        const LOST: &[u8] = b"events_lost";
-        if self.filter.since.is_none() || memchr::memmem::find(bundle, LOST).is_none() {
+        if self.filter.since.is_none() || memchr::memmem::find(bundle, LOST.as_bytes()).is_none() {
             return;
         }
         for frame in frames(bundle) {
             if let Some(end) = Head::of(frame.event)
-                .filter(|head| head.name == LOST)
+                .filter(|head| head.name == LOST.as_bytes())
                 .and_then(|head| head.time())
                 && Some(end) >= self.filter.since
                 && let Ok(event) = serde_json::from_slice::<serde_json::Value>(frame.event)

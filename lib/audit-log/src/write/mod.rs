@@ -22,7 +22,7 @@ use self::retention::Sizes;
 use self::segment::Segment;
 use crate::event::Link;
 use crate::layout::segments;
-use crate::{Checkpoint, Events, LogName, Origin, SegmentName, SigningKey, Timestamp};
+use crate::{Checkpoint, Events, Index, LogName, Origin, SegmentName, SigningKey, Timestamp};
 
 /// If the clock steps back by more than this, a new segment begins. Smaller steps are hidden.
 const CLOCK_STEP_MICROS: i64 = 1_000_000;
@@ -39,6 +39,7 @@ pub struct Log {
     max_age: Duration,
     /// See [`Log::protecting`].
     is_protected: Option<fn(&[u8]) -> bool>,
+    index: Option<Arc<Index>>,
     /// Held during the slow methods. It is locked before `state`.
     sizes: Mutex<Sizes>,
     state: Mutex<State>,
@@ -74,6 +75,7 @@ impl Log {
             max_bytes: AtomicU64::new(retention.bytes),
             max_age: retention.age,
             is_protected: None,
+            index: None,
             sizes: Mutex::default(),
             state: Mutex::default(),
         }
@@ -87,6 +89,13 @@ impl Log {
             is_protected,
             ..self
         }
+    }
+
+    /// Keeps this index up to date.
+    #[must_use]
+    pub fn indexed(self, index: Arc<Index>) -> Self {
+        let index = Some(index);
+        Self { index, ..self }
     }
 
     /// Finishes the segment that the previous process left open, if there is one. Returns what it
@@ -148,7 +157,8 @@ impl Log {
             log: self.name,
             segment: SegmentName::next(previous, now),
         };
-        let segment = Segment::create(&self.dir, origin, &self.key, now, &first)?;
+        let mut segment = Segment::create(&self.dir, origin, &self.key, now, &first)?;
+        segment.index = self.index.clone();
         state.recovery = None;
         Ok(segment)
     }

@@ -100,6 +100,9 @@ impl Log {
             reason,
             now,
         )?;
+        if let Some((index, last)) = self.index.as_ref().zip(found[..count].last()) {
+            index.forget_through(last.name);
+        }
         if is_cut && let Some(oldest) = segments(&self.dir)?.first() {
             let begins = SegmentDir::new(&self.dir, *oldest).first_time(0)?;
             self.state().cut_at = Some(begins.unwrap_or(oldest.time()));

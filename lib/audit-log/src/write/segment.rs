@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use chancery_base::replace_file;
 
@@ -12,7 +13,7 @@ use crate::checkpoint::encode_hash;
 use crate::event::Link;
 use crate::layout::SegmentDir;
 use crate::merkle::{Hash, Tile, Tree, WIDTH, leaf_hash};
-use crate::{Checkpoint, Events, Origin, SigningKey, Timestamp, bundle};
+use crate::{Checkpoint, Events, Index, Origin, SigningKey, Timestamp, bundle};
 
 /// Disk space of the folders and small files of a segment, and of a file's last block.
 const SEGMENT_OVERHEAD: u64 = 64 << 10;
@@ -36,6 +37,8 @@ pub(super) struct Segment {
     pub(super) partial_files: Vec<PathBuf>,
     pub(super) first_time: Timestamp,
     pub(super) last_time: Timestamp,
+    /// Receives the full bundles.
+    pub(super) index: Option<Arc<Index>>,
 }
 
 impl Segment {
@@ -54,6 +57,7 @@ impl Segment {
             partial_files: Vec::new(),
             first_time: now,
             last_time: now,
+            index: None,
         }
     }
 
@@ -122,6 +126,10 @@ impl Segment {
     pub(super) fn push(&mut self, hash: Hash) {
         self.unwritten.extend(self.tree.push(hash));
         if self.tree.size().is_multiple_of(WIDTH) {
+            if let Some(index) = &self.index {
+                let number = self.tree.size() / WIDTH - 1;
+                index.add((self.origin.segment, number), &self.bundle);
+            }
             self.full_bytes += self.bundle.len() as u64;
             self.bundle.clear();
             self.file = None;
