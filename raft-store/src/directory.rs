@@ -7,6 +7,7 @@ mod access;
 mod authorization;
 mod basis;
 mod by_name;
+mod by_prefix;
 mod by_selector;
 mod by_sequence;
 mod chains;
@@ -291,8 +292,10 @@ impl Directory {
                 };
             }
             Table::Departments => {
-                let (name, entries) = (text(table, key)?, self.entries.by_sequence.from(0));
-                self.departments.set(name, value_of(table, value)?, entries);
+                let department = value_of::<Department>(table, value)?;
+                let prefix = department.as_ref().map_or("", |new| &new.prefix);
+                let entries = self.entries.with_id_or_parent_in(prefix);
+                self.departments.set(text(table, key)?, department, entries);
             }
             Table::Rotations => self.rotations = value_of(table, value)?.unwrap_or_default(),
             Table::Estate => {
@@ -363,7 +366,7 @@ impl Directory {
         }
     }
 
-    /// The first rows of a table whose first rows are removed all the time: a scan of the store would
+    /// The first rows of a table whose rows are removed all the time: a scan of the store would
     /// step over all of those until the next compaction. `None` for any other prefix.
     pub(crate) fn rows(&self, prefix: &[u8], limit: usize) -> Option<Vec<Row>> {
         match Table::of(prefix)? {
@@ -371,6 +374,14 @@ impl Directory {
                 let rows = self.hot.range(prefix.to_vec()..prefix_end(prefix)?);
                 let rows = rows.map(|(key, value)| (key.clone(), value.clone()));
                 Some(rows.take(limit).collect())
+            }
+            (table @ Table::JoinTokens, []) => {
+                let tokens = self.join_tokens.iter().take(limit);
+                Some(
+                    tokens
+                        .map(|(key, token)| (table.key(key), token.encode_to_vec()))
+                        .collect(),
+                )
             }
             (table @ Table::UsedProofs, []) => {
                 let keys = self.swarms.used_proofs.iter().take(limit);
@@ -472,9 +483,30 @@ impl Directory {
         self.entries.by_sequence.from(sequence.saturating_add(1))
     }
 
-    /// An entry whose SPIFFE path is `prefix` or below it. It may read all entries.
+    /// The entries whose SPIFFE path is one of `prefixes` or below it, and some others, which the caller must leave out.
+    /// They were inserted after `sequence`, and are in insertion order. It reads eight bytes for every other entry.
+    pub fn candidates_within(
+        &self,
+        prefixes: &[&str],
+        sequence: u64,
+    ) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
+        self.entries
+            .with_id_in(prefixes, sequence.saturating_add(1))
+    }
+
+    /// The entries of a department's SPIFFE IDs, in insertion order.
+    pub fn entries_of_department<'a>(
+        &'a self,
+        department: &'a Department,
+    ) -> impl Iterator<Item = &'a Arc<Entry>> {
+        let prefix = (!department.is_isolated()).then_some(department.prefix.as_str());
+        let entries = self.entries.with_id_in(prefix.as_slice(), 0);
+        entries.filter(|entry| department.contains(&entry.spiffe_path))
+    }
+
+    /// An entry whose SPIFFE path is `prefix` or below it.
     pub fn entry_within(&self, prefix: &str) -> Option<&Arc<Entry>> {
-        let mut entries = self.entries.by_sequence.from(0);
+        let mut entries = self.entries.with_id_in(&[prefix], 0);
         entries.find(|entry| is_within(&entry.spiffe_path, prefix))
     }
 
@@ -878,6 +910,10 @@ mod tests {
             let key = table.key(b"/a");
             for value in [Some(stored), None] {
                 directory.absorb_row(&key, value.as_deref())?;
+                if table == Table::JoinTokens {
+                    let rows = Vec::from_iter(value.clone().map(|value| (key.clone(), value)));
+                    assert_eq!(directory.rows(&table.key(&[]), 9), Some(rows));
+                }
                 assert_eq!(directory.row(&key), Some(value));
             }
         }

@@ -114,7 +114,17 @@ impl Scan {
         let began = Instant::now();
         let before = self.after;
         let mut search = ReachSearch::default();
-        for entry in directory.entries_after(before).take(CHUNK) {
+        // The rules of the cluster's own department apply to all entries.
+        let prefixes = match departments.own() {
+            Some(_) => vec![""],
+            None => Vec::from_iter(
+                departments
+                    .all()
+                    .filter(|d| !d.is_isolated())
+                    .map(|d| d.prefix.as_str()),
+            ),
+        };
+        for entry in directory.candidates_within(&prefixes, before).take(CHUNK) {
             self.after = entry.sequence;
             let of_path = departments.of_path(&entry.spiffe_path);
             let mut all = of_path.into_iter().chain(departments.own());

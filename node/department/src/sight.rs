@@ -2,6 +2,7 @@
 //! no object, no count, and no difference between a missing object and a foreign one.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aws_lc_rs::hmac;
@@ -11,6 +12,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::Directory;
 use chancery_raft_store::apply::token_of_agent;
 use chancery_raft_store::command::SetObject;
+use chancery_raft_store::directory::SERVER_PATH;
 use chancery_raft_store::model::{Agent, Department, Entry, Right, Rights};
 use chancery_raft_store::view::Table;
 use serde_json::Value;
@@ -84,12 +86,47 @@ impl Sight {
 
     /// Whether it sees this agent: one of its own, or a host that it may use.
     pub fn has_agent(&self, directory: &Directory, agent: &Agent) -> bool {
-        self.has_department(&agent.department)
-            || self.may_use(&agent.path)
-            || self.has(|d| d.claim(agent).is_some() && directory.owner_of(agent) == d.name)
+        self.has_agent_without_entries(directory, agent)
             || directory
                 .direct_entries(agent)
                 .any(|entry| self.may_use(&entry.spiffe_path))
+    }
+
+    fn has_agent_without_entries(&self, directory: &Directory, agent: &Agent) -> bool {
+        self.has_department(&agent.department)
+            || self.may_use(&agent.path)
+            || self.has(|d| d.claim(agent).is_some() && directory.owner_of(agent) == d.name)
+    }
+
+    /// All agents that it [sees](Self::has_agent). It reads its own entries or those of the other hosts, whichever are
+    /// fewer.
+    pub fn agents<'a>(&'a self, directory: &'a Directory) -> impl Iterator<Item = &'a Arc<Agent>> {
+        let has_few_entries = 2 * self.count(directory, Table::Entries) < directory.entry_count();
+        let parents = has_few_entries.then(|| self.parents_of_usable_ids(directory));
+        directory.agents_after(0).filter(move |agent| {
+            let Some(parents) = &parents else {
+                return self.has_agent(directory, agent);
+            };
+            self.has_agent_without_entries(directory, agent)
+                || parents.contains(agent.path.as_str())
+                || parents.contains(SERVER_PATH)
+                    && directory
+                        .node_aliases(agent)
+                        .any(|alias| self.may_use(&alias.spiffe_path))
+        })
+    }
+
+    fn parents_of_usable_ids<'a>(&self, directory: &'a Directory) -> BTreeSet<&'a str> {
+        let mut prefixes = Vec::new();
+        for department in self.departments.iter().flatten() {
+            prefixes.extend((!department.is_isolated()).then_some(department.prefix.as_str()));
+            prefixes.extend(department.limits.allowed_parents.iter().map(String::as_str));
+        }
+        directory
+            .candidates_within(&prefixes, 0)
+            .filter(|entry| self.may_use(&entry.spiffe_path))
+            .map(|entry| entry.parent_path.as_str())
+            .collect()
     }
 
     fn may_use(&self, parent: &str) -> bool {
@@ -124,10 +161,7 @@ impl Sight {
     pub fn count(&self, directory: &Directory, table: Table) -> usize {
         let count = |of| directory.count(table, of).unwrap_or(0);
         match &self.departments {
-            Some(_) if table == Table::Agents => directory
-                .agents_after(0)
-                .filter(|agent| self.has_agent(directory, agent))
-                .count(),
+            Some(_) if table == Table::Agents => self.agents(directory).count(),
             Some(own) => own
                 .iter()
                 .map(|department| count(Some(&**department)))
@@ -314,7 +348,9 @@ fn mask(key: &hmac::Key, tag: &[u8]) -> u64 {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use chancery_raft_store::model::Selector;
     use proptest::prelude::*;
+    use prost::Message as _;
     use serde_json::json;
 
     use super::*;
@@ -332,6 +368,66 @@ mod tests {
             departments: Some(vec![Arc::new(department)]),
             hides_tokens: true,
         }
+    }
+
+    #[test]
+    fn agents_are_those_of_has_agent() {
+        let mut sight = of("a");
+        let department = Arc::make_mut(&mut sight.departments.as_mut().unwrap()[0]);
+        department.limits.allowed_parents.push("/shared".into());
+        let mut directory = Directory::default();
+        let selectors = |value: &str| {
+            vec![Selector {
+                kind: "t".into(),
+                value: value.into(),
+            }]
+        };
+        for sequence in 1..=6 {
+            let path = format!("/host/{sequence}");
+            let agent = Agent {
+                selectors: selectors(&path),
+                department: if sequence == 1 { "a" } else { "" }.into(),
+                path,
+                sequence,
+                ..Agent::default()
+            };
+            let key = Table::Agents.key(agent.path.as_bytes());
+            directory
+                .absorb_row(&key, Some(&agent.encode_to_vec()))
+                .unwrap();
+        }
+        let entries = [
+            ("/host/2", "/a/web", "x"),
+            ("/host/3", "/shared/rack", "x"),
+            (SERVER_PATH, "/shared", "/host/4"),
+            (SERVER_PATH, "/b", "/host/5"),
+            ("/host/6", "/ab", "x"),
+        ];
+        for (sequence, (parent, path, selector)) in (1_u64..).zip(entries) {
+            let entry = Entry {
+                id: sequence.to_string().into(),
+                sequence,
+                parent_path: parent.into(),
+                spiffe_path: path.into(),
+                selectors: selectors(selector).into(),
+                ..Entry::default()
+            };
+            let key = Table::Entries.key(entry.id.as_bytes());
+            directory
+                .absorb_row(&key, Some(&entry.encode_to_vec()))
+                .unwrap();
+        }
+        let seen = directory
+            .agents_after(0)
+            .filter(|agent| sight.has_agent(&directory, agent));
+        assert!(sight.agents(&directory).eq(seen));
+        assert!(
+            sight
+                .agents(&directory)
+                .map(|agent| agent.sequence)
+                .eq(1..=4)
+        );
+        assert_eq!(Sight::default().agents(&directory).count(), 6);
     }
 
     fn sees_at(time: &str, mut event: Value) -> bool {

@@ -27,15 +27,14 @@ pub fn of_department<'a>(
     }
     if !department.policy().required_selectors.is_empty() {
         let lacks_selector = |entry: &&std::sync::Arc<Entry>| {
-            department.contains(&entry.spiffe_path)
-                && directory
-                    .above(entry)
-                    .paths
-                    .iter()
-                    .any(|path| department.check_selectors(path, entry).is_err())
+            directory
+                .above(entry)
+                .paths
+                .iter()
+                .any(|path| department.check_selectors(path, entry).is_err())
         };
         let ids = ids(directory
-            .entries_after(0)
+            .entries_of_department(department)
             .filter(lacks_selector)
             .map(|entry| &**entry));
         warnings.extend(ids.map(|ids| {

@@ -8,28 +8,38 @@ use crate::model::Entry;
 /// Entries in a chunk at most. An insertion or removal moves the pointers of one chunk.
 const CHUNK_MAX: usize = 256;
 
+/// What a list keeps beside each pointer, so that a search need not read the entry.
+pub(super) trait Tag: Copy {
+    fn of(entry: &Entry) -> Self;
+}
+
+impl Tag for () {
+    fn of(_: &Entry) -> Self {}
+}
+
 /// A sorted list of entries, in chunks.
 #[derive(Default)]
-pub(super) struct BySequence {
-    chunks: Vec<Chunk>,
+pub(super) struct BySequence<T = ()> {
+    chunks: Vec<Chunk<T>>,
     len: usize,
 }
 
-struct Chunk {
+struct Chunk<T> {
     /// No entry of this chunk has a lower sequence, and all entries of earlier chunks do.
     floor: u64,
     /// Never empty.
-    entries: Vec<Arc<Entry>>,
+    entries: Vec<(Arc<Entry>, T)>,
 }
 
-impl BySequence {
+impl<T: Tag> BySequence<T> {
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
     /// Adds an entry, or replaces the one with its sequence.
     pub(super) fn insert(&mut self, entry: Arc<Entry>) {
-        let sequence = entry.sequence;
+        let (sequence, tag) = (entry.sequence, T::of(&entry));
+        let entry = (entry, tag);
         let (index, at) = self.position(sequence);
         let Some(chunk) = self.chunks.get_mut(index).filter(|_| at < CHUNK_MAX) else {
             // Most lists never get a second chunk.
@@ -39,7 +49,11 @@ impl BySequence {
             self.len += 1;
             return;
         };
-        if let Some(same) = chunk.entries.get_mut(at).filter(|e| e.sequence == sequence) {
+        if let Some(same) = chunk
+            .entries
+            .get_mut(at)
+            .filter(|(e, _)| e.sequence == sequence)
+        {
             *same = entry;
             return;
         }
@@ -59,7 +73,7 @@ impl BySequence {
         let Some(Chunk { entries, .. }) = self.chunks.get_mut(index) else {
             return;
         };
-        if entries.get(at).is_none_or(|e| e.sequence != sequence) {
+        if entries.get(at).is_none_or(|(e, _)| e.sequence != sequence) {
             return;
         }
         entries.remove(at);
@@ -72,11 +86,19 @@ impl BySequence {
     }
 
     pub(super) fn first(&self) -> Option<&Arc<Entry>> {
-        self.chunks.first()?.entries.first()
+        Some(&self.chunks.first()?.entries.first()?.0)
     }
 
     /// The entries from this sequence on.
-    pub(super) fn from(&self, sequence: u64) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
+    pub(super) fn from(&self, sequence: u64) -> impl Iterator<Item = &Arc<Entry>> + use<'_, T> {
+        self.with_tags_from(sequence).map(|(entry, _)| entry)
+    }
+
+    /// The same with their tags.
+    pub(super) fn with_tags_from(
+        &self,
+        sequence: u64,
+    ) -> impl Iterator<Item = &(Arc<Entry>, T)> + use<'_, T> {
         let (index, at) = self.position(sequence);
         let mut chunks = self.chunks[index..].iter();
         let first = chunks.next().map_or(&[][..], |chunk| &chunk.entries[at..]);
@@ -92,8 +114,11 @@ impl BySequence {
         let entries = &self.chunks[index].entries;
         // A search reads entries that are scattered in memory. New entries need none.
         match entries.last() {
-            Some(last) if last.sequence < sequence => (index, entries.len()),
-            _ => (index, entries.partition_point(|e| e.sequence < sequence)),
+            Some((last, _)) if last.sequence < sequence => (index, entries.len()),
+            _ => (
+                index,
+                entries.partition_point(|(e, _)| e.sequence < sequence),
+            ),
         }
     }
 
@@ -101,18 +126,18 @@ impl BySequence {
     #[cfg(test)]
     pub(super) fn bytes(&self) -> usize {
         let pointers: usize = self.chunks.iter().map(|c| c.entries.capacity()).sum();
-        self.chunks.capacity() * size_of::<Chunk>() + pointers * size_of::<Arc<Entry>>()
+        self.chunks.capacity() * size_of::<Chunk<T>>() + pointers * size_of::<(Arc<Entry>, T)>()
     }
 }
 
-impl Chunk {
-    fn new(entries: Vec<Arc<Entry>>) -> Self {
-        let floor = entries.first().map_or(0, |first| first.sequence);
+impl<T> Chunk<T> {
+    fn new(entries: Vec<(Arc<Entry>, T)>) -> Self {
+        let floor = entries.first().map_or(0, |(first, _)| first.sequence);
         Self { floor, entries }
     }
 }
 
-impl fmt::Debug for BySequence {
+impl<T: Tag> fmt::Debug for BySequence<T> {
     /// Equal lists have equal debug output, whatever their chunks.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.from(0)).finish()
@@ -134,7 +159,7 @@ mod tests {
         fn insert_and_remove_in_any_order_match_a_sorted_set(
             runs in prop::collection::vec((any::<bool>(), 0..1_500u64, 1..600u64, 1..4usize), 1..16),
         ) {
-            let (mut list, mut expected) = (BySequence::default(), BTreeSet::new());
+            let (mut list, mut expected) = (BySequence::<()>::default(), BTreeSet::new());
             for (is_insert, first, length, step) in runs {
                 for sequence in (first..first + length).step_by(step) {
                     if is_insert {

@@ -145,7 +145,8 @@ impl Departments {
         self.entries.get(prefix).map(|entries| &entries.guarded)
     }
 
-    /// Sets or removes a department. A new prefix is compared with all `entries`.
+    /// Sets or removes a department. A new prefix is compared with `entries`, which must have all whose
+    /// SPIFFE ID or parent is within it.
     pub(super) fn set<'a>(
         &mut self,
         name: String,

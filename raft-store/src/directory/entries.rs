@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::SERVER_PATH;
 use super::basis::{Changes, LookupKey};
 use super::by_name::ByName;
+use super::by_prefix::{PathHashes, Prefixes};
 use super::by_sequence::BySequence;
 use super::departments::Counts;
 use super::expiry::Expiry;
@@ -20,7 +21,7 @@ const LOOKED_AT_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) struct Entries {
     by_id: ByName,
-    pub(super) by_sequence: BySequence,
+    pub(super) by_sequence: BySequence<PathHashes>,
     /// Entry ids by expiry.
     pub(super) expiry: Expiry<String>,
     /// By parent path; node aliases are children of the server.
@@ -134,6 +135,29 @@ impl Entries {
         self.by_id.from(id, 0).next()
     }
 
+    /// From this sequence on, the entries whose SPIFFE path is within one of the prefixes, and some others.
+    pub(super) fn with_id_in(
+        &self,
+        prefixes: &[&str],
+        sequence: u64,
+    ) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
+        let prefixes = Prefixes::new(prefixes);
+        let all = self.by_sequence.with_tags_from(sequence);
+        all.filter(move |(_, path)| prefixes.may_cover(path.id))
+            .map(|(entry, _)| entry)
+    }
+
+    /// The entries whose SPIFFE path or parent path is within the prefix, and some others.
+    pub(super) fn with_id_or_parent_in(
+        &self,
+        prefix: &str,
+    ) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
+        let prefix = Prefixes::new(&[prefix]);
+        let all = self.by_sequence.with_tags_from(0);
+        all.filter(move |(_, path)| prefix.may_cover(path.id) || prefix.may_cover(path.parent))
+            .map(|(entry, _)| entry)
+    }
+
     /// Whether there may be an entry with the same SPIFFE ID, parent and selector set; `false` is
     /// certain.
     pub(super) fn may_have_similar(&self, entry: &Entry) -> bool {
@@ -185,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn insert_typical_entries_takes_at_most_260_bytes_each() {
+    fn insert_typical_entries_takes_at_most_268_bytes_each() {
         // At this number the hash tables have just grown, as they have with a million.
         const COUNT: usize = 64_000;
         /// The counts of an `Arc`, a string or vector, and what it points to.
@@ -208,7 +232,7 @@ mod tests {
             + entries.by_sequence.bytes()
             + entries.texts.bytes()
             + entries.selectors.bytes();
-        assert!(bytes / COUNT <= 260, "{} bytes", bytes / COUNT);
+        assert!(bytes / COUNT <= 268, "{} bytes", bytes / COUNT);
     }
 
     #[test]

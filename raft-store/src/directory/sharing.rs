@@ -46,13 +46,18 @@ impl Directory {
         agent.owner(self.departments.all().map(|department| &**department))
     }
 
-    /// The node aliases of an agent, and the entries that have it as their parent.
-    pub fn direct_entries<'a>(&'a self, agent: &'a Agent) -> impl Iterator<Item = &'a Arc<Entry>> {
+    /// The node aliases of an agent.
+    pub fn node_aliases<'a>(&'a self, agent: &'a Agent) -> impl Iterator<Item = &'a Arc<Entry>> {
         agent
             .selectors
             .iter()
             .flat_map(|selector| self.entries.aliases(selector))
             .filter(|alias| alias.selectors.iter().all(|s| agent.selectors.contains(s)))
+    }
+
+    /// The node aliases of an agent, and the entries that have it as their parent.
+    pub fn direct_entries<'a>(&'a self, agent: &'a Agent) -> impl Iterator<Item = &'a Arc<Entry>> {
+        self.node_aliases(agent)
             .chain(self.entries_of_parent_after(&agent.path, 0))
     }
 

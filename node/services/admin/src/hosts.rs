@@ -61,9 +61,9 @@ impl Hosts for HostsService {
         let directory = self.state.local();
         let hosts = match sight.is_whole() {
             true => directory.host_count(),
-            false => directory
-                .agents_after(0)
-                .filter(|agent| !agent.is_server() && sight.has_agent(&directory, agent))
+            false => sight
+                .agents(&directory)
+                .filter(|agent| !agent.is_server())
                 .count(),
         };
         let entries = sight.written_entry_count(&directory);

@@ -1,5 +1,7 @@
 //! What goes with a department that is retired.
 
+use std::collections::BTreeSet;
+
 use chancery_department::sight::Sight;
 use chancery_department::{clusters, health};
 use chancery_inspect::host_names::host_name;
@@ -17,10 +19,13 @@ pub(super) fn plan(directory: &Directory, department: &Department, now: i64) -> 
         "servers",
         servers.map(|agent| host_name(directory, &sight, &agent.path)),
     );
+    let entries = Vec::from_iter(directory.entries_of_department(department));
+    let parents = BTreeSet::from_iter(entries.iter().map(|entry| entry.parent_path.as_str()));
     let is_its_host = |agent: &&std::sync::Arc<chancery_raft_store::model::Agent>| {
         agent.department == *name
-            || chancery_inspect::host_names::alias_of(directory, &sight, &agent.path)
-                .is_some_and(|alias| department.contains(alias))
+            || parents.contains(agent.path.as_str())
+                && chancery_inspect::host_names::alias_of(directory, &sight, &agent.path)
+                    .is_some_and(|alias| department.contains(alias))
     };
     removal.add_hosts(
         directory,
@@ -30,12 +35,7 @@ pub(super) fn plan(directory: &Directory, department: &Department, now: i64) -> 
     removal.add_invitations(directory, now, |one| {
         one.department == name || matches!(one.kind, "department" | "enrolment") && one.name == name
     });
-    removal.add_entries(
-        directory,
-        directory
-            .entries_after(0)
-            .filter(|entry| department.contains(&entry.spiffe_path)),
-    );
+    removal.add_entries(directory, entries.iter().copied());
     let swarms = directory
         .swarms()
         .all()
@@ -75,6 +75,7 @@ pub(super) fn plan(directory: &Directory, department: &Department, now: i64) -> 
     );
     let assigned = directory
         .agents_after(0)
+        .filter(|agent| department.claim(agent).is_some())
         .filter(|agent| directory.owner_of(agent) == name && !is_its_host(agent));
     notes.extend(
         chancery_inspect::disruption::list(
