@@ -42,6 +42,8 @@ pub(crate) trait Hosts {
 pub struct ReachSearch {
     /// By the path of an ID of a department.
     known: BTreeMap<String, Parents>,
+    /// The results of successful searches, by the parent at which they began. They depend only on `known`.
+    results: BTreeMap<String, Vec<String>>,
     work: usize,
 }
 
@@ -88,7 +90,14 @@ impl ReachSearch {
 
     /// Must be called before an entry with this path is written or deleted.
     pub(crate) fn forget(&mut self, path: &str) {
-        self.known.remove(path);
+        if self.known.remove(path).is_some() {
+            self.forget_results();
+        }
+    }
+
+    /// Makes the next search walk all the way up, and count that as work.
+    pub(crate) fn forget_results(&mut self) {
+        self.results.clear();
     }
 
     /// The shared parents above an entry, one for each list of required selectors.
@@ -115,6 +124,13 @@ impl ReachSearch {
                     "",
                 )));
             }
+            if let Some(result) = self.results.get(&path) {
+                self.work += 1;
+                for parent in result {
+                    add_shared(&mut shared, department, parent);
+                }
+                continue;
+            }
             if !self.known.contains_key(&path) {
                 let parents = self.read(hosts, department, &path)?;
                 self.known.insert(path.clone(), parents);
@@ -134,6 +150,9 @@ impl ReachSearch {
             }
             self.work += 1 + parents.inner.len();
             todo.extend(parents.inner.iter().cloned());
+        }
+        if department.contains(parent) {
+            self.results.insert(parent.to_owned(), shared.clone());
         }
         Ok(Ok(shared))
     }
@@ -268,5 +287,62 @@ fn add_shared(shared: &mut Vec<String>, department: &Department, parent: &str) {
             .any(|known| department.required_below(known) == required)
     {
         shared.push(parent.to_owned());
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+    use crate::view::Table;
+
+    fn put(directory: &mut Directory, sequence: u64, parent: &str, path: &str) -> Entry {
+        let entry = Entry {
+            id: sequence.to_string().into(),
+            sequence,
+            parent_path: parent.into(),
+            spiffe_path: path.into(),
+            ..Entry::default()
+        };
+        let key = Table::Entries.key(entry.id.as_bytes());
+        directory
+            .absorb_row(&key, Some(&entry.encode_to_vec()))
+            .unwrap();
+        entry
+    }
+
+    #[test]
+    fn shared_above_all_of_a_chain_reads_it_once_and_sees_a_change_at_its_top() {
+        let mut department = Department {
+            name: "pay".into(),
+            prefix: "/pay".into(),
+            ..Department::default()
+        };
+        department.limits.allowed_parents.push("/shared".into());
+        let (mut directory, mut search) = (Directory::default(), ReachSearch::default());
+        let mut last = put(&mut directory, 1, "/shared", "/pay/1");
+        for number in 2..=1_000 {
+            last = put(
+                &mut directory,
+                number,
+                &last.spiffe_path,
+                &format!("/pay/{number}"),
+            );
+            let Ok(shared) = search.shared_above(&directory, &department, &last);
+            assert_eq!(shared.unwrap(), ["/shared"]);
+            search.forget(&last.spiffe_path);
+        }
+        assert!(
+            search.work <= 1_000 * (WORK_OF_LOOKUP + 4),
+            "{}",
+            search.work
+        );
+
+        search.forget("/pay/1");
+        put(&mut directory, 1_001, "/foreign", "/pay/1");
+        let Ok(shared) = search.shared_above(&directory, &department, &last);
+        assert_eq!(shared.unwrap_err().rule(), Rule::Parent);
     }
 }

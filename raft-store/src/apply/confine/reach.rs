@@ -21,6 +21,10 @@ impl Member {
             return Ok(Vec::new());
         }
         let search = &mut self.search.borrow_mut().reach;
+        // Members of the previous release count each step, and all must refuse the same entries for too much work.
+        if !txn.is_upgraded()? {
+            search.forget_results();
+        }
         let shared = search.shared_above(&InCommand { member: self, txn }, department, entry)??;
         search.forget(&entry.spiffe_path);
         Ok(shared)
