@@ -101,9 +101,9 @@ pub fn find_locked(
 }
 
 /// The name with its suffix; `None` if the host has only its SPIFFE ID.
-pub(crate) fn full_name(directory: &Directory, sight: &Sight, path: &str) -> Option<String> {
+fn full_name(directory: &Directory, sight: &Sight, path: &str) -> Option<String> {
     let stem = match directory.agent(path) {
-        Some(agent) => stem_of_agent(directory, sight, agent)?,
+        Some(agent) => stem_of_agent(directory, sight, agent, alias_of(directory, sight, path))?,
         None => directory
             .locks()
             .of(LockKind::Host, &directory.spiffe_id(path))
@@ -137,7 +137,13 @@ fn sharer<'a>(directory: &'a Directory, alias: &str, agent_path: &str) -> Option
         .then_some(department.name.as_str())
 }
 
-fn stem_of_agent(directory: &Directory, sight: &Sight, agent: &Agent) -> Option<String> {
+/// The name without its suffix. `alias` is the result of [`alias_of`].
+pub(crate) fn stem_of_agent(
+    directory: &Directory,
+    sight: &Sight,
+    agent: &Agent,
+    alias: Option<&str>,
+) -> Option<String> {
     if agent.attestation_type == "k8s_psat" {
         let value = |key| {
             agent
@@ -148,7 +154,7 @@ fn stem_of_agent(directory: &Directory, sight: &Sight, agent: &Agent) -> Option<
         let node = value("agent_node_name:")?;
         return Some(format!("{KUBERNETES}{}/{node}", value("cluster:")?));
     }
-    if let Some(alias) = alias_of(directory, sight, &agent.path) {
+    if let Some(alias) = alias {
         return Some(alias.to_owned());
     }
     let first = directory.entries_of_parent_after(&agent.path, 0).next()?;

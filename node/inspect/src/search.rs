@@ -6,20 +6,23 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use chancery_api::chancery::inspect::v1::Filter;
+use chancery_base::host_name;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_department::sight::Sight;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Agent, Entry, Selector};
 use memchr::memmem::Finder;
 
-use crate::host_names::{alias_of, full_name};
+use crate::host_names::{alias_of, stem_of_agent};
 
 /// Results on a page.
 pub const PAGE_SIZE: usize = 50;
 /// Results that are counted. The console repeats its search every few seconds.
 pub const COUNT_MAX: usize = 5_000;
-/// Records that are read while the state is locked: about a millisecond.
+/// Entries that are read while the state is locked: about a millisecond.
 const CHUNK: usize = 8_192;
+/// The same for agents, whose names are found among their entries.
+const AGENTS_CHUNK: usize = 512;
 
 /// What to search for. The case of letters does not matter.
 pub struct Query {
@@ -76,10 +79,13 @@ impl Query {
     }
 
     pub(crate) fn finds_agent(&self, directory: &Directory, sight: &Sight, agent: &Agent) -> bool {
-        self.finds_path(&agent.path)
-            || agent.selectors.iter().any(|s| self.finds_selector(s))
-            || alias_of(directory, sight, &agent.path).is_some_and(|name| self.finds_path(name))
-            || full_name(directory, sight, &agent.path).is_some_and(|name| self.is_in(&name))
+        if self.finds_path(&agent.path) || agent.selectors.iter().any(|s| self.finds_selector(s)) {
+            return true;
+        }
+        let alias = alias_of(directory, sight, &agent.path);
+        alias.is_some_and(|name| self.finds_path(name))
+            || stem_of_agent(directory, sight, agent, alias)
+                .is_some_and(|stem| self.is_in(&host_name::full(&stem, &agent.path)))
     }
 
     pub(crate) fn address(&self) -> Option<IpAddr> {
@@ -145,7 +151,7 @@ pub(crate) async fn scan_agents(
         let before = after;
         {
             let directory = state.local();
-            for agent in directory.agents_after(before).take(CHUNK) {
+            for agent in directory.agents_after(before).take(AGENTS_CHUNK) {
                 after = agent.sequence;
                 if is_wanted(&directory, agent) {
                     found.push(Arc::clone(agent));
