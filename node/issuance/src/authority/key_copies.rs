@@ -11,6 +11,7 @@ use std::time::Duration;
 use chancery_api::chancery::rotation::v1 as api;
 use chancery_api::chancery::rotation::v1::key_copies_client::KeyCopiesClient;
 use chancery_api::chancery::rotation::v1::key_copies_server::KeyCopies;
+use chancery_base::backoff::Backoff;
 use chancery_cluster::addresses::MemberFinder;
 use chancery_cluster::peer_channels::PeerChannels;
 use chancery_cluster::server::PeerServer;
@@ -35,6 +36,10 @@ const SEND_LIMIT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The same for a key that is lost, or no longer signs.
 const SLOW_RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// The same for a key that this node receives and cannot store. Each attempt is an event in the sender's admin log.
+const STORE_BACKOFF: Backoff = Backoff::new(RETRY_PAUSE, Duration::from_secs(30));
+/// Begins the error for such a key.
+const NOT_STORED: &str = "the key cannot be stored";
 
 /// Fetches the keys that this node lacks.
 pub struct KeyCopier {
@@ -51,6 +56,8 @@ struct Failure {
     /// `None` if the key is lost.
     why: Option<String>,
     again_at: Instant,
+    /// How often the key has arrived, and could not be stored.
+    not_stored: u32,
 }
 
 impl KeyCopier {
@@ -70,7 +77,8 @@ impl KeyCopier {
             };
             // One after the other, because each needs a connection.
             for authority in Vec::from_iter(wanted.iter().filter(is_due)) {
-                match self.fetch(authority).await {
+                let not_stored = failures.get(&authority.id).map_or(0, |f| f.not_stored);
+                match self.fetch(authority, not_stored).await {
                     Ok(()) => drop(failures.remove(&authority.id)),
                     Err(failure) => drop(failures.insert(authority.id.clone(), failure)),
                 }
@@ -120,7 +128,8 @@ impl KeyCopier {
         wanted
     }
 
-    async fn fetch(&self, authority: &Authority) -> Result<(), Failure> {
+    /// `not_stored` is that of the last [`Failure`].
+    async fn fetch(&self, authority: &Authority, not_stored: u32) -> Result<(), Failure> {
         let failed = |why: Option<String>| Failure {
             again_at: Instant::now()
                 + match why.is_some() && authority.status() != AuthorityStatus::Old {
@@ -128,6 +137,7 @@ impl KeyCopier {
                     false => SLOW_RETRY_PAUSE,
                 },
             why,
+            not_stored,
         };
         if self.ca_keys.signer().copies().is_none() {
             let why = "its key backend cannot store it; add [keys.disk] to its configuration, or run `chancery \
@@ -151,6 +161,14 @@ impl KeyCopier {
             match self.ask(*node, authority).await {
                 Ok(()) => return Ok(()),
                 Err(status) if status.code() == Code::NotFound => {}
+                // Another member's copy would fail too.
+                Err(status) if status.message().starts_with(NOT_STORED) => {
+                    let mut failure = failed(Some(status.message().to_owned()));
+                    failure.not_stored = not_stored.saturating_add(1);
+                    let pause = STORE_BACKOFF.doubled(failure.not_stored);
+                    failure.again_at = failure.again_at.max(Instant::now() + pause);
+                    return Err(failure);
+                }
                 Err(status) => {
                     is_refused |= self.state.members().answering().contains(node);
                     errors.push(format!("node {node}: {}", status.message()));
@@ -292,7 +310,7 @@ impl KeyCopies for KeyCopiesService {
             Err(SignerError::AlreadyExists { .. }) => {}
             Err(error) => {
                 return Err(Status::failed_precondition(format!(
-                    "the key cannot be stored: {error}"
+                    "{NOT_STORED}: {error}"
                 )));
             }
         }
