@@ -45,10 +45,16 @@ lost_servers() {
     prints 'minted_x509_svid on node 3' at 5 audit trace svid/svid.pem
 }
 
+has_all_svids() {
+    at 2 audit archive "$1" && prints . chancery audit search -dir "$1" -event minted_x509_svid &&
+        [ "$(grep -oE " id=$S/[a-z]+" out | tr -d '\n')" = " id=$S/before id=$S/payroll id=$S/after" ]
+}
+
 older_disk() {
     first
     two_more
     verifies 3 before
+    eventually at 2 audit archive earlier
     stop 3
     cp -a 3 snapshot
     start 3
@@ -66,6 +72,15 @@ older_disk() {
     [ "$(grep -oE " id=$S/[a-z]+" out | tr -d '\n')" = " id=$S/before id=$S/payroll id=$S/after" ]
     eventually prints "$S/payroll" at 2 audit export -log issuance -cursor cursor
     lacks "$S/payroll" at 2 audit export -log issuance -cursor cursor
+
+    eventually refuses 'audit_events_lost' at 2 status -check
+    grep 'node 3 has lost events' out
+    for folder in earlier new; do eventually has_all_svids "$folder"; done
+    # The copy is out of reach while this archive passes the lost events.
+    stop 1
+    eventually refuses 'node 1 did not answer' at 2 audit archive passed
+    start 1
+    eventually refuses 'node 3, issuance log: .*only the copy on node 1 has.*new folder' at 2 audit archive passed
 }
 
 stop_right_after_signing() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::audit::v1 as api;
 use chancery_api::chancery::audit::v1::audit_client::AuditClient;
-use chancery_audit_log::archive::{Archive, Copied, Piece, Wanted};
+use chancery_audit_log::archive::{Archive, Copied, Piece, Wanted, has_event};
 use chancery_audit_log::read::Position;
 use chancery_audit_log::{LogName, SegmentName, Writer};
 use chancery_base::printable;
@@ -18,7 +18,7 @@ use clap::Args;
 use serde_json::json;
 use tonic::Code;
 
-use super::copies::Copies;
+use super::copies::{Copies, Lost};
 use super::source::checkpoints;
 use crate::channel::Channel;
 use crate::error::CliError;
@@ -54,6 +54,25 @@ struct Source {
     log: LogName,
     /// The member that has it: the writer itself, or one with a copy.
     holder: u64,
+}
+
+impl Source {
+    /// The events of this log that only a copy has.
+    fn lost<'a>(&self, copies: &'a Copies) -> Vec<&'a Lost> {
+        let lost = copies.lost().iter();
+        lost.filter(|lost| (lost.node, lost.log) == (self.writer.node, self.log))
+            .collect()
+    }
+
+    /// The other members whose copies may have events that the holder lacks.
+    fn others(&self, copies: &Copies) -> BTreeSet<u64> {
+        let with_lost = self.lost(copies).into_iter().map(|lost| &lost.copy);
+        with_lost
+            .chain(copies.of(self.writer.node, self.log))
+            .map(|copy| copy.holder_id)
+            .filter(|holder| *holder != self.holder)
+            .collect()
+    }
 }
 
 /// One pass over all logs.
@@ -138,9 +157,7 @@ impl Flags {
         copies: &mut Copies,
     ) -> Result<Pass, CliError> {
         let cluster = checkpoints(session, client).await?;
-        if !cluster.former_nodes.is_empty() {
-            copies.refresh(session, client).await?;
-        }
+        copies.refresh(session, client).await?;
         let sources = sources(&cluster, copies)?;
         archives.retain(|(writer, _), _| sources.iter().any(|source| source.writer == *writer));
         let (mut pass, mut bytes) = (Pass::default(), 0);
@@ -158,14 +175,12 @@ impl Flags {
                 }
             };
             let mut copied = Copied::default();
+            let others = source.others(copies);
             let fetch = async |wanted| {
-                let answer = session
-                    .call(client.read_piece(request(message(source, wanted))))
-                    .await
-                    .map_err(io::Error::other)?;
-                bytes += answer.data.len();
+                let piece = next_piece(session, client, source, &others, wanted).await?;
+                bytes += piece.as_ref().map_or(0, |piece| piece.data.len());
                 session.host().bar().show("KiB copied", bytes >> 10, 0);
-                piece(answer)
+                Ok(piece)
             };
             let result = async { archive?.update(&mut copied, fetch).await }.await;
             let placed = |text: &str| format!("node {node}, {log} log: {}", printable(text));
@@ -173,7 +188,19 @@ impl Flags {
             pass.problems
                 .extend(copied.gaps.iter().map(|gap| placed(gap)));
             match result.map_err(io::Error::downcast::<CliError>) {
-                Ok(()) => {}
+                Ok(()) => {
+                    let is_missing = |lost: &&Lost| {
+                        !matches!(has_event(&self.dir, writer, log, lost.end), Ok(true))
+                    };
+                    let missing = source.lost(copies).into_iter().find(is_missing);
+                    pass.problems.extend(missing.map(|lost| {
+                        placed(&format!(
+                            "the server has lost events that only the copy on node {} has, and this archive has already \
+                             passed them; to save them, run `chancery audit archive` with a new folder",
+                            lost.copy.holder_id
+                        ))
+                    }));
+                }
                 Err(Ok(CliError::Refused(status)))
                     if !matches!(
                         status.code(),
@@ -238,16 +265,48 @@ fn sources(
     Ok(sources)
 }
 
-fn message(source: &Source, wanted: Wanted) -> api::ReadPieceRequest {
+/// The holder's next piece. If that begins a new segment, the holder may have lost events before it, so an earlier piece
+/// of one of the `others` goes first.
+async fn next_piece(
+    session: &mut Session<'_, '_>,
+    client: &mut AuditClient<Channel>,
+    source: &Source,
+    others: &BTreeSet<u64>,
+    wanted: Wanted,
+) -> io::Result<Option<Piece>> {
+    let call = client.read_piece(request(message(source, source.holder, wanted)));
+    let answer = session.call(call).await.map_err(io::Error::other)?;
+    let Some(mut next) = piece(answer)? else {
+        return Ok(None);
+    };
+    if wanted.is_extract || wanted.from == Some(next.at) {
+        return Ok(Some(next));
+    }
+    for other in others {
+        let call = client.read_piece(request(message(source, *other, wanted)));
+        // A copy that cannot be read must not stop the archive. The pass reports lost events that it has missed.
+        if let Ok(Ok(Some(copied))) = session.call(call).await.map(piece)
+            && copied.at < next.at
+        {
+            next = Piece {
+                is_newest: false,
+                ..copied
+            };
+        }
+    }
+    Ok(Some(next))
+}
+
+fn message(source: &Source, holder: u64, wanted: Wanted) -> api::ReadPieceRequest {
     api::ReadPieceRequest {
-        node_id: source.holder,
+        node_id: holder,
         log: source.log.to_string(),
         from: wanted.from.map(|from| api::Position {
             segment: from.segment.to_string(),
             index: from.index,
         }),
         is_extract: wanted.is_extract,
-        copy_of: match source.holder == source.writer.node {
+        copy_of: match holder == source.writer.node {
             true => String::new(),
             false => source.writer.to_string(),
         },

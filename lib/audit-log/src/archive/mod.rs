@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 
 use chancery_base::replace_file;
 
-use self::copy::{SegmentCopy, lines};
-pub use self::source::{Piece, Wanted, piece};
+use self::copy::{SegmentCopy, Verified, lines};
+pub use self::source::{Piece, Wanted, count_events, piece};
 use crate::event::Link;
 use crate::extract::Extracts;
 use crate::layout::{SegmentDir, if_found, segments};
@@ -27,6 +27,8 @@ use crate::{Checkpoint, LogName, PublicKey, SegmentName, Writer};
 
 /// Bytes that wait in memory until they are checked. No segment or extract is larger.
 const BYTES_MAX: usize = 256 << 20;
+/// Most of them that are allocated before they arrive.
+const RESERVED_BYTES_MAX: u64 = 32 << 20;
 /// An index beyond the end of every segment.
 const END: u64 = 1 << 40;
 
@@ -97,7 +99,7 @@ impl Archive {
             }
             let end = complete(&mut piece, false, &mut fetch).await?;
             let checked = self.check(&piece).filter(|_| end >= piece.size);
-            let Some((mut copy, checkpoint)) = checked else {
+            let Some((mut copy, verified)) = checked else {
                 copied.gaps.push(format!("segment {segment} differs from what the node signed or sent before; its events from {index} on are not copied"));
                 self.next = Some(Position {
                     segment,
@@ -106,14 +108,14 @@ impl Archive {
                 continue;
             };
             if self.next == Some(piece.at) {
-                copy.extend(&piece.data, checkpoint.as_ref(), piece.size)?;
+                copy.extend(&piece.data, verified.as_ref(), piece.size)?;
             } else {
                 let is_gap = self.last.is_some() && !self.is_continued_by(&piece);
                 let log_dir = self.log_dir(self.part + u32::from(is_gap));
                 if is_gap || self.last.is_none() {
                     copy_extracts(&log_dir, segment, &mut fetch).await?;
                 }
-                create(&log_dir, &mut copy, &piece, checkpoint.as_ref())?;
+                create(&log_dir, &mut copy, &piece, verified.as_ref())?;
                 self.part += u32::from(is_gap);
                 copied.gaps.extend(is_gap.then(|| {
                     format!(
@@ -138,7 +140,7 @@ impl Archive {
     }
 
     /// The copy that the piece extends, and its new checkpoint. `None` if they do not match.
-    fn check(&self, piece: &Piece) -> Option<(SegmentCopy, Option<Checkpoint>)> {
+    fn check(&self, piece: &Piece) -> Option<(SegmentCopy, Option<Verified>)> {
         let copy = match self.next == Some(piece.at) {
             true => self
                 .last
@@ -150,9 +152,9 @@ impl Archive {
             return (piece.at.index == 0 && !piece.is_newest).then_some((copy, None));
         };
         let is_right = (signed.origin.log, signed.origin.segment) == (self.log, piece.at.segment)
-            && (signed.size == piece.size || signed.size < piece.size && !piece.is_newest)
-            && copy.is_extended(&piece.data, &signed);
-        is_right.then_some((copy, Some(signed)))
+            && (signed.size == piece.size || signed.size < piece.size && !piece.is_newest);
+        let verified = copy.verify(&piece.data, is_right.then_some(signed)?)?;
+        Some((copy, Some(verified)))
     }
 
     /// Whether the first event of a new segment names the end of the copy.
@@ -176,6 +178,22 @@ impl Archive {
     }
 }
 
+/// Whether the archive below `root` has the event before the position `end`.
+///
+/// # Errors
+/// A file exists, but cannot be read.
+pub fn has_event(root: &Path, node: &Writer, log: LogName, end: Position) -> io::Result<bool> {
+    let parts = parts::of_log(root, node, log)?;
+    let Some(part) = parts
+        .iter()
+        .find(|part| part.segments.contains(&end.segment))
+    else {
+        return Ok(false);
+    };
+    let segment = SegmentDir::new(&part.directory.join(log.as_str()), end.segment);
+    Ok(segment.size()? >= end.index)
+}
+
 /// Whether a piece begins at `from`, or at the start of a later segment.
 fn follows(from: Option<Position>, piece: &Piece) -> bool {
     !piece.data.is_empty()
@@ -186,7 +204,7 @@ fn unwanted() -> io::Error {
     io::Error::other("the node sent data that was not requested")
 }
 
-/// Adds the rest of its segment or extract to a piece. Returns the index of the end.
+/// Adds the rest of its segment or extract to a piece, which must not be empty. Returns the index of the end.
 async fn complete(
     piece: &mut Piece,
     is_extract: bool,
@@ -203,6 +221,13 @@ async fn complete(
         index: piece.at.index + count(&piece.data),
         ..piece.at
     };
+    if !is_extract {
+        // Growing would copy the data several times. The other events are about as long as these.
+        let bytes_each = piece.data.len() as u64 / (end.index - piece.at.index) * 9 / 8;
+        let missing = piece.size.saturating_sub(end.index);
+        let bytes = missing.saturating_mul(bytes_each).min(RESERVED_BYTES_MAX);
+        piece.data.reserve_exact(bytes as usize);
+    }
     while (is_extract || end.index < piece.size)
         && let Some(more) = fetch(Wanted {
             from: Some(end),
@@ -251,14 +276,14 @@ fn create(
     log_dir: &Path,
     copy: &mut SegmentCopy,
     piece: &Piece,
-    checkpoint: Option<&Checkpoint>,
+    verified: Option<&Verified>,
 ) -> io::Result<()> {
     let new = log_dir.join("new");
     if_found(fs::remove_dir_all(&new))?;
     create_dir(&new)?;
     copy.dir = SegmentDir(new.clone());
     replace_file(&copy.dir.key_path(), format!("{}\n", copy.key).as_bytes())?;
-    copy.extend(&piece.data, checkpoint, piece.size)?;
+    copy.extend(&piece.data, verified, piece.size)?;
     copy.dir = SegmentDir::new(log_dir, piece.at.segment);
     fs::rename(new, &copy.dir.0)?;
     sync_dir(log_dir)

@@ -29,6 +29,10 @@ kinds! {
         meaning: "A server cannot keep its copy of another server's audit log. If that other server is lost, its latest events are lost too.",
         remedy: "Free disk space on the server that reports this. If the copy is damaged, move the folder that the message names out of the audit directory.",
         runbook: "guides/audit.md#copies-on-other-servers";
+    AUDIT_EVENTS_LOST: "audit_events_lost", Warning,
+        meaning: "A server has lost audit events, for example because its disk was restored from a snapshot. Only another server's copy has them. The condition ends after a day, or when that other server restarts.",
+        remedy: "Save the events with `chancery audit archive DIR`. If you have not restored the server's disk, find out who has changed its audit directory.",
+        runbook: "guides/audit.md#copies-on-other-servers";
     AUDIT_DAMAGED: "audit_damaged", Critical,
         meaning: "Files of the audit log were changed or deleted by something other than the server. The condition ends after a day or a restart.",
         remedy: "Copy the audit directory, and run `chancery audit verify COPY -partial`. The server continues in a new segment.",

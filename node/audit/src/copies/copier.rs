@@ -10,11 +10,13 @@ use std::time::Duration;
 
 use chancery_api::chancery::audit::v1 as api;
 use chancery_audit_log::archive::{Copied, Piece, Wanted};
-use chancery_audit_log::copies::{Copies, LOGS, Role};
+use chancery_audit_log::copies::{self, Copies, LOGS, Lost, Role};
 use chancery_audit_log::write::Retention;
 use chancery_audit_log::{LogName, Writer};
 use chancery_base::environment::Stopwatch;
-use chancery_conditions::catalogue::audit::{AUDIT_COPY_FAILING, AUDIT_LOG_TOO_SMALL};
+use chancery_conditions::catalogue::audit::{
+    AUDIT_COPY_FAILING, AUDIT_EVENTS_LOST, AUDIT_LOG_TOO_SMALL,
+};
 use tokio::runtime::Handle;
 use tonic::Status;
 
@@ -65,6 +67,7 @@ pub async fn keep_copies(reader: Reader) {
         silent: BTreeMap::new(),
         complete: BTreeMap::new(),
         took_former: None,
+        lost: Vec::new(),
         is_behind: false,
     };
     let thread = std::thread::Builder::new().name("audit-copy".into());
@@ -89,6 +92,8 @@ struct Copier {
     complete: BTreeMap<u64, Vec<u8>>,
     /// Since this node had all copies of former members that it was offered.
     took_former: Option<Stopwatch>,
+    /// The lost events that are reported, or that were known when this server started.
+    lost: Vec<Lost>,
     /// This pass has left events for the next one.
     is_behind: bool,
 }
@@ -117,6 +122,7 @@ struct Silent;
 
 impl Copier {
     fn run(mut self) {
+        self.lost = self.find_lost();
         while let Some((ring, me)) = self.members.ring() {
             if ring != self.ring {
                 self.ring = ring;
@@ -251,7 +257,11 @@ impl Copier {
         if let Some(gap) = copied.gaps.last() {
             // Nothing can fill it, so it is no condition. Searches of the copy warn of it.
             tracing::warn!(node, log = %name, gap, "the copy of an audit log has a gap");
+            if source == node {
+                self.report_lost(writer, name);
+            }
         }
+        let log = &mut self.logs[number];
         let why = match result {
             Ok(()) => {
                 self.is_behind |= !is_at_end && copied.events > 0;
@@ -268,6 +278,31 @@ impl Copier {
         let cause = format!("cannot copy the {name} log of node {node}: {why}");
         AUDIT_COPY_FAILING.note_for(2 * RETRY_PAUSE, name.as_str(), cause);
         Ok(false)
+    }
+
+    /// An update reports the copies that cannot be read.
+    fn find_lost(&self) -> Vec<Lost> {
+        copies::lost(&self.audit.inner.settings.directory).unwrap_or_default()
+    }
+
+    /// After a gap in the copy of a member's log: reports it if that member has lost events that the copy has.
+    fn report_lost(&mut self, writer: &Writer, log: LogName) {
+        let is_new = |lost: &Lost| {
+            (&lost.writer, lost.log) == (writer, log)
+                && !self
+                    .lost
+                    .iter()
+                    .any(|known| (&known.writer, known.log, known.end) == (writer, log, lost.end))
+        };
+        let found = self.find_lost().into_iter().rfind(is_new);
+        if let Some(lost) = found {
+            let node = writer.node;
+            let cause = format!(
+                "node {node} has lost events of its {log} log, and only this server's copy has them"
+            );
+            AUDIT_EVENTS_LOST.note_for(DAMAGE_NOTED_FOR, &format!("node {node}"), cause);
+            self.lost.push(lost);
+        }
     }
 
     /// Deletes old events if that is due: by time, or because the copies have grown by a sixteenth of their limit.

@@ -111,6 +111,8 @@ impl Site {
             conditions.retain(|found| !["hosts_silent", "hosts_vanished"].contains(&&*found.name));
             // Only a later round revokes the root that this one has tainted.
             conditions.retain(|found| found.name != "tainted_authority_trusted");
+            // It lasts a day after a fault has set a disk back.
+            conditions.retain(|found| found.name != "audit_events_lost");
             check_empty(socket, &conditions)?;
         }
         for Daemon { socket, .. } in &self.agents {

@@ -10,7 +10,7 @@ fn trace_after_servers_are_lost_one_by_one_finds_their_events() -> anyhow::Resul
 }
 
 #[test]
-fn search_after_a_disk_is_set_back_finds_the_lost_events_in_the_copy() -> anyhow::Result<()> {
+fn search_and_archive_after_a_disk_is_set_back_read_the_copy() -> anyhow::Result<()> {
     run("older_disk")
 }
 
