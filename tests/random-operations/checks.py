@@ -68,6 +68,8 @@ class Checks:
             for cluster in self.world.clusters:
                 self.has_voters(cluster)
             found = [] if self.resting and not self.resting.is_host else self.conditions()
+            if any("until there is a new backup" in condition for condition in found):
+                self.root.any().call("backup", "save", "-file", self.world.dir / f"{time.time_ns()}.backup")
             require(not found, "; ".join(found))
 
         began = time.monotonic()

@@ -14,6 +14,9 @@ use chancery_raft_store::view::Table;
 use chancery_raft_store::{Directory, snapshot};
 use prost::Message as _;
 
+/// Most roots in [`Facts::tainted_roots`]. They are part of each status that a member sends.
+const TAINTED_ROOTS_MAX: usize = 64;
+
 /// What decides whether hosts can continue after a restore.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
@@ -93,6 +96,20 @@ impl Facts {
             )
         });
         all.into_iter()
+    }
+
+    /// The IDs of the roots that a restored server would not use, so that their revocation does this backup no harm.
+    /// Those that are not revoked yet come first.
+    pub fn tainted_roots(&self) -> impl Iterator<Item = &str> {
+        let is_tainted_root = |a: &&Authority| a.kind() == AuthorityKind::X509 && a.tainted;
+        let mut roots = Vec::from_iter(self.authorities.iter().filter(is_tainted_root));
+        roots.sort_by_key(|a| {
+            (
+                a.status() == AuthorityStatus::Revoked,
+                std::cmp::Reverse(a.sequence),
+            )
+        });
+        roots.into_iter().take(TAINTED_ROOTS_MAX).map(|a| &*a.id)
     }
 
     /// Differs after each change that a restore should not undo.

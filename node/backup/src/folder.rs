@@ -1,5 +1,6 @@
 //! What a server keeps about its full backups. The server and `chancery backup full` share this folder.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
 use std::io::{self, Write as _};
@@ -27,6 +28,8 @@ const KEY_FILE_OF_OLDER_PACKAGES: &str = "/etc/credstore/chancery.recovery-key";
 /// systemd starts a backup when this file is written.
 const DUE: &str = "due";
 const SENT: &str = "sent";
+/// An empty file that exists once this server knows of a backup of any member.
+const IN_USE: &str = "in-use";
 /// Has the path of the file to which a command has written the recovery key.
 const RECOVERY_KEY_PATH: &str = "recovery-key-path";
 /// Begins the name of a backup that waits to be sent to the object store.
@@ -47,6 +50,9 @@ pub struct LastFullBackup {
     pub fingerprint: String,
     /// [`chancery_raft_store::model::Cluster::withdrawals`] in that backup.
     pub withdrawals: u64,
+    /// [`crate::Facts::tainted_roots`], each with the time of the first backup that had it. Empty if the backup has no
+    /// other root to sign with.
+    pub tainted_roots: BTreeMap<String, i64>,
     /// What a restore needs from elsewhere.
     pub lacks: Vec<String>,
     /// Why the last attempt failed, or is incomplete.
@@ -241,6 +247,14 @@ impl Folder {
 
     pub(crate) fn set_sent(&self, sent: &Sent) -> anyhow::Result<()> {
         self.write(SENT, &serde_json::to_vec(sent)?)
+    }
+
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.path(IN_USE).exists()
+    }
+
+    pub(crate) fn set_in_use(&self) -> anyhow::Result<()> {
+        self.write(IN_USE, &[])
     }
 
     pub(crate) fn ask_for_backup(&self) -> io::Result<()> {

@@ -16,6 +16,7 @@ use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::consensus::{FULL_BACKUP_MISSING, RECOVERY_KEY_ON_SERVER};
 use chancery_grpc_service::grpc_service;
+use chancery_raft_store::model::{AuthorityKind, EpochEnd};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
@@ -72,6 +73,8 @@ struct Seen {
     state_saved_at: Option<i64>,
     stored_backup_at: Option<i64>,
     has_unsent_backup: bool,
+    /// See [`BackupStatus::is_in_use`].
+    is_in_use: bool,
     key_files: KeyFiles,
 }
 
@@ -80,6 +83,7 @@ impl Upkeep {
     pub async fn run(self) {
         let mut due_since = Stopwatch::start();
         let mut asked: Option<(Stopwatch, _)> = None;
+        let mut taints_asked_for = 0;
         let mut is_first = true;
         let mut comparison = Comparison::default();
         loop {
@@ -114,8 +118,11 @@ impl Upkeep {
                         ASK_INTERVAL
                     }
             });
-            if due_since.elapsed() > ASK_DELAY && has_paused {
-                asked = Some((Stopwatch::start(), due));
+            // The revocation of a tainted root waits for this backup.
+            let taints = self.tainted_roots();
+            taints_asked_for = taints.min(taints_asked_for);
+            if due_since.elapsed() > ASK_DELAY && (has_paused || taints > taints_asked_for) {
+                (asked, taints_asked_for) = (Some((Stopwatch::start(), due)), taints);
                 let (folder, write) = (self.folder.clone(), self.write.clone());
                 let ask =
                     move || write.map_or_else(|| Ok(folder.ask_for_backup()?), |write| write());
@@ -149,7 +156,7 @@ impl Upkeep {
             return None;
         }
         let (store, key_file) = (self.store.clone(), self.key_file.clone());
-        let others = self.others_generation();
+        let (others, knows_of_backup) = (self.others_generation(), self.knows_of_backup());
         let read = move || {
             let adopt_file = |file: PathBuf| {
                 let key = WriterKey::read(&file)?;
@@ -161,6 +168,19 @@ impl Upkeep {
             let adopted = key_file.map(adopt_file).transpose();
             let key = folder.key(&cluster_id);
             let own = key.as_ref().ok().and_then(Option::as_ref);
+            let last = folder.last(&cluster_id);
+            let state_saved_at = std::fs::read_to_string(folder.data_dir.join("last-backup"))
+                .ok()
+                .and_then(|text| text.trim().parse::<i64>().ok());
+            let was_in_use = folder.is_in_use();
+            let is_in_use =
+                was_in_use || knows_of_backup || last.written_at.or(state_saved_at).is_some();
+            if is_in_use
+                && !was_in_use
+                && let Err(error) = folder.set_in_use()
+            {
+                tracing::debug!("{error:#}; trying again");
+            }
             Seen {
                 // The outbox first, because a backup leaves it only after it is recorded as sent.
                 has_unsent_backup: store.is_some()
@@ -169,14 +189,29 @@ impl Upkeep {
                     .zip(own)
                     .and_then(|(address, key)| Sent::load(&folder, &address, key).backup_at),
                 key: adopted.and(key),
-                last: folder.last(&cluster_id),
+                last,
                 key_files: folder.recovery_key_files(),
-                state_saved_at: std::fs::read_to_string(folder.data_dir.join("last-backup"))
-                    .ok()
-                    .and_then(|text| text.trim().parse().ok()),
+                state_saved_at,
+                is_in_use,
             }
         };
         spawn_blocking(read).await.ok()
+    }
+
+    /// Whether another member reports that the cluster has had a backup, or the cluster was restored from one.
+    fn knows_of_backup(&self) -> bool {
+        let statuses = self.state.members().statuses();
+        let mut others = statuses.values().filter_map(|of| of.backup.as_ref());
+        let directory = self.state.local();
+        let mut epochs = directory.cluster().past_epochs.iter();
+        others.any(|of| of.is_in_use)
+            || epochs.any(|past| past.end() == EpochEnd::Restored && !past.is_drill)
+    }
+
+    fn tainted_roots(&self) -> usize {
+        let directory = self.state.local();
+        let roots = directory.authorities_of(AuthorityKind::X509);
+        roots.filter(|root| root.tainted).count()
     }
 
     /// The highest generation of the other members' keys. `None` until the leader has reported its key, because a server
@@ -208,6 +243,8 @@ impl Upkeep {
             has_store: self.store.is_some(),
             stored_backup_at: seen.stored_backup_at,
             unseen_key_files: seen.key_files.unseen.clone(),
+            is_in_use: seen.is_in_use,
+            tainted_roots: seen.last.tainted_roots.clone(),
         }
     }
 

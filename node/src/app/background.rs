@@ -127,6 +127,7 @@ pub(super) fn spawn_rotations(
         peer_address: parts.node.plan.own.clone(),
         isolated_parent: parent.filter(|_| config.isolated_parent.is_some()),
         waits: Arc::clone(&parts.health.rotation_waits),
+        backup: Arc::clone(&parts.health.backup),
         surveying: Arc::default(),
     };
     tasks.spawn(rotation.clone().run());

@@ -137,12 +137,23 @@ impl Writing<'_> {
                 ),
             }
         }
+        let first_written_at = |root: &str| {
+            let earlier = last.tainted_roots.get(root);
+            // A date that was ahead must not delay a revocation until then.
+            earlier.map_or(self.now, |at| self.now.min(*at))
+        };
+        let tainted_roots = backup
+            .facts
+            .tainted_roots()
+            .map(|root| (root.to_owned(), first_written_at(root)))
+            .collect();
         *last = LastFullBackup {
             cluster_id: self.member.cluster_id.clone(),
             written_at: Some(self.now),
             key_id: key.id(),
             fingerprint: backup.facts.fingerprint(),
             withdrawals: backup.survey.cluster.withdrawals,
+            tainted_roots,
             lacks: backup.manifest.lacks.clone(),
             failure: None,
         };
@@ -155,8 +166,10 @@ impl Writing<'_> {
             lacks_root =
                 Continuation::find(config, &backup.facts, self.now, &[&keys], &|_| Ok(false))
                     .is_none();
-            last.lacks
-                .extend(lacks_root.then(|| "the key of an active root".to_owned()));
+        }
+        if lacks_root {
+            last.lacks.push("the key of an active root".to_owned());
+            last.tainted_roots.clear();
         }
         (written.key_id, written.lacks) = (key.id(), last.lacks.clone());
         // An incomplete file must not displace a daily one. Repeated attempts must not fill the disk either.

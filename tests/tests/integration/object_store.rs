@@ -14,3 +14,8 @@ fn verify_after_a_theft_finds_the_newest_backup_of_the_others() -> anyhow::Resul
 fn recovery_and_undo_read_the_store() -> anyhow::Result<()> {
     crate::scenario::run("object_store.sh", "survivor_and_mistake")
 }
+
+#[test]
+fn rotate_retire_waits_until_the_store_has_a_new_backup() -> anyhow::Result<()> {
+    crate::scenario::run("object_store.sh", "retired_root")
+}

@@ -130,4 +130,17 @@ survivor_and_mistake() {
     prints doomed at 1 entry show
 }
 
+retired_root() {
+    first -recoveryKeyFile key
+    eventually prints 'Last backup.*complete' at 1 status
+    refuses 'continues by itself' at 1 rotate -retire -kind x509 -wait 0s
+    read -ra resume < <(grep -om1 'rotate -retire -resume [-0-9a-f]*' out)
+    eventually prints 'Rotation.*until the object store has a new backup' at 1 status
+    roots 1 2
+    run_store
+    eventually prints 'old keys are revoked' at 1 "${resume[@]}"
+    fails grep warning out
+    eventually prints "CA key.* $(at 1 localauthority x509 show | awk '/Authority ID/ && !seen++ { print $3 }')" verify
+}
+
 "$1"

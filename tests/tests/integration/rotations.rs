@@ -30,8 +30,18 @@ fn rotate_compromised_takes_all_rights_from_the_old_root_at_once() -> anyhow::Re
 }
 
 #[test]
+fn rotate_compromised_while_one_runs_needs_resume_or_restart() -> anyhow::Result<()> {
+    run("second_theft")
+}
+
+#[test]
 fn rotate_compromised_leader_cannot_write_keys_finishes_without_it() -> anyhow::Result<()> {
     run("theft_with_broken_key_directory")
+}
+
+#[test]
+fn rotate_compromised_server_is_down_revokes_without_force() -> anyhow::Result<()> {
+    run("theft_with_server_down")
 }
 
 #[test]

@@ -104,14 +104,59 @@ theft() {
     refuses 'nothing has changed.*confirm the others: -confirmServer 3( |$)' at 1 rotate -compromised
     administers stolen
     refuses 'may still be trusted' at 1 rotate -compromised -confirmServer 3 -wait 0s
+    id=$(rotation_id)
     refuses PermissionDenied administers stolen
     refuses 'was revoked' chancery-agent join -dir late <invitation
 
-    prints 'old keys are revoked' at 1 rotate -compromised -force -wait 1s
+    prints 'old keys are revoked' at 1 rotate -compromised -resume "$id" -force -wait 1s
     chancery-agent api fetch x509 -socketPath web-1/public/api.sock -write web-1
     refuses 'unable to get local issuer' openssl verify -CAfile web-1/bundle.0.pem stolen/svid.pem
     copy_svid web-1 "$S/deploy" honest
     administers honest
+}
+
+# Mints an SVID into this folder. It fails if the SVID is below the root in before.pem.
+mints_below_new_root() { # the server, a folder
+    mkdir -p "$2"
+    at "$1" x509 mint -spiffeID "$S/shop/forged" -write "$2" &&
+        refuses 'unable to get local issuer' openssl verify -CAfile before.pem -untrusted "$2/svid.pem" "$2/svid.pem"
+}
+
+second_theft() {
+    local id second root dir
+    first
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
+    start 2
+    at 1 bundle show >before.pem
+    root=$(authority show)
+    # The rotation waits for this SVID.
+    verifies 1 minted
+    refuses 'may still be trusted' at 1 rotate -compromised -wait 0s
+    id=$(rotation_id)
+    eventually mints_below_new_root 1 of-parent
+    eventually mints_below_new_root 2 of-department
+
+    refuses "nothing has changed.*-resume $id .*-restart $id " at 1 rotate -compromised -force -wait 1s
+    refuses 'nothing has changed' at 1 rotate -compromised -kind jwt
+    prints "warning: .*-restart $id " at 1 rotate -compromised -dryRun
+    eventually prints "rotate -compromised -resume $id" at 1 cluster status -output json
+    refuses 'may still be trusted' at 1 rotate -compromised -restart "$id" -wait 0s
+    second=$(rotation_id)
+    refuses "names another rotation.*-resume $second " at 1 rotate -compromised -restart "$id" -wait 0s
+    refuses 'not the ID' at 1 rotate -compromised -resume "$id"
+
+    prints 'x509: done; the old keys are revoked' at 1 rotate -compromised -resume "$second" -force -wait 1s
+    grep -q "revoked $root" out
+    at 1 bundle show >after.pem
+    for dir in svid of-parent of-department; do
+        refuses 'unable to get local issuer' openssl verify -CAfile after.pem -untrusted "$dir/svid.pem" "$dir/svid.pem"
+    done
+    eventually verifies 2 shop/web
+
+    # A later rotation does not print the steps of this one.
+    refuses 'may still be trusted' at 1 rotate -compromised -kind x509 -wait 0s
+    fails grep "$root" out
+    refuses 'does not cover' at 1 rotate -compromised -resume "$(rotation_id)" -kind jwt
 }
 
 theft_with_broken_key_directory() {
@@ -129,10 +174,28 @@ theft_with_broken_key_directory() {
     eventually is_replaced before.pem
     eventually verifies "$other" web
     eventually prints "^$broken .* not ready " at "$other" cluster members
+    # Without growing pauses, it would have asked for its two keys hundreds of times.
+    prints key_sent at "$other" audit search -log admin -event key_sent -limit 0
+    [ "$(grep -c key_sent out)" -lt 60 ]
 
     rm "$keys"
     mv away "$keys"
     eventually verifies "$broken" web
+}
+
+theft_with_server_down() {
+    echo 'issuance.stale_issuance_limit = "4s"' >>extra
+    first; two_more
+    eventually has_keys 3 2
+    at 1 bundle show >before.pem
+    crash 3
+    eventually prints '^3 .*unreachable' at 1 cluster members
+    eventually at 1 entry create -parentID "$S/host" -spiffeID "$S/web" -selector unix:uid:1
+    prints 'x509: done; the old keys are revoked' at 1 rotate -compromised -wait 4m
+    grep 'warning: x509: node 3 has not confirmed the revocation' out
+    is_replaced before.pem
+    start 3
+    eventually verifies 3 web
 }
 
 upstream_root() {

@@ -55,7 +55,7 @@ kinds! {
         runbook: "runbooks/hsm.md#if-a-rotation-fails-or-stalls";
     AUTHORITY_COMPROMISED: "authority_compromised", Critical,
         meaning: "`chancery rotate -compromised` has begun, and keys that may be stolen are still trusted here, by a host or in a downstream cluster.",
-        remedy: "The rotation continues by itself, and `chancery status` shows what it waits for. Reconnect or remove those that are offline. To end tokens of the old keys before they expire, run `chancery rotate -compromised -force`.",
+        remedy: "The rotation continues by itself, and `chancery status` shows what it waits for. Reconnect or remove those that are offline. To end tokens of the old keys before they expire, run `chancery rotate -compromised -resume ID -force` with the ID in the cause.",
         runbook: "runbooks/a-stolen-ca-key.md#if-it-does-not-finish";
     TAINTED_AUTHORITY_TRUSTED: "tainted_authority_trusted", Warning,
         meaning: "An administrator has tainted an authority, and has not revoked it. It stays in the trust bundle, so its key can sign valid SVIDs until it expires.",
@@ -66,8 +66,8 @@ kinds! {
         remedy: "Back up the HSM with its vendor's tool, then run `chancery hsm confirm-backup`.",
         runbook: "guides/monitoring.md#backups-of-the-hsm";
     ROTATION_WAITING: "rotation_waiting", Warning,
-        meaning: "A rotation has waited for a host, a downstream cluster, a server or an administrator for over a minute, or a scheduled key will soon sign although they have not confirmed it.",
-        remedy: "Start or remove those that the cause names, or run the command in the cause.",
+        meaning: "A rotation has waited for a host, a downstream cluster, a server, a backup or an administrator for over a minute, or a scheduled key will soon sign although they have not confirmed it.",
+        remedy: "Follow the cause: start or remove those that it names, take a backup, or run its command.",
         runbook: "runbooks/rotate-an-authority.md#if-it-waits";
     CA_KEY_MISSING: "ca_key_missing", Warning,
         meaning: "The servers share CA keys in files, and this server has not received one of them. It cannot sign with that key, and its full backups are incomplete.",

@@ -28,6 +28,7 @@ mod lapse;
 #[cfg(test)]
 mod model;
 mod provers;
+mod retirement;
 mod scope_change;
 #[cfg(test)]
 mod scope_change_tests;
@@ -45,6 +46,7 @@ use chancery_raft_store::model::{
 pub(super) use self::lapse::{Lapse, lapse};
 pub use self::provers::Provers;
 pub(super) use self::provers::nodes;
+pub use self::retirement::{LOST_FOR, is_needless, must_retire};
 pub use self::scope_change::{Left, left};
 pub(super) use self::thresholds::request_at;
 pub use self::thresholds::{

@@ -8,6 +8,8 @@ use chancery_issuance::authority::plan::Provers;
 use chancery_issuance::ledger::Holders;
 use chancery_raft_store::model::{Authority, ClusterTime};
 
+use crate::backups::Backups;
+
 /// An authority that begins at most this many seconds in the future keeps signing.
 const JUMP_SECONDS_MAX: i64 = Authority::FUTURE_MAX;
 
@@ -44,11 +46,14 @@ pub(crate) struct Facts {
     pub(crate) bundle_sequence: u64,
     /// Members that may not have applied that bundle, and removed servers that may still serve an older one.
     pub(crate) behind: BTreeSet<u64>,
+    /// Seconds after a change by which those of them that have not applied it have stopped issuing.
+    pub(crate) stale_after: Option<i64>,
     /// Nodes that may have issued SVIDs which `holders` lacks.
     pub(crate) unheard: BTreeSet<u64>,
     /// By the insertion sequences of the authorities that were old when the survey began.
     pub(crate) holders: BTreeMap<u64, Holders>,
     pub(crate) hosts: Hosts,
+    pub(crate) backups: Backups,
     /// The upstream CA is another cluster of this trust domain.
     pub(crate) has_parent: bool,
     /// In an isolated department: its keys at the parent, or why they are unknown.

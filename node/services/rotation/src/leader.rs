@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::facts::Facts;
 use crate::planner::{self, Plan, Urgency, Wait};
 use crate::verifiers::{hosts, may_be_online};
-use crate::{RotationService, progress, text};
+use crate::{RotationService, text};
 
 /// The pause after a change. It grows with the time for which nothing has changed.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
@@ -48,13 +48,15 @@ impl RotationService {
                 let facts = self.survey().await;
                 let plan = planner::plan(&self.state.local(), &facts);
                 self.take_steps(&plan, &facts).await;
-                let shown = || {
-                    plan.waits
-                        .iter()
-                        .filter(|wait| wait.urgency != Urgency::None)
+                let is_shown = |wait: &&Wait| {
+                    wait.urgency != Urgency::None
+                        || wait.authority.as_ref().is_some_and(|old| old.tainted)
                 };
+                let shown = || plan.waits.iter().filter(is_shown);
                 lines = self.describe(&facts, shown());
-                stuck = self.describe(&facts, shown().filter(|wait| !text::is_timed(wait)));
+                let directory = self.state.local();
+                let untimed = shown().filter(|wait| !text::is_timed(&directory, wait));
+                stuck = text::lines(&directory, &facts, untimed);
             }
             stuck_since = stuck_since.or(Some(began)).filter(|_| !stuck.is_empty());
             let has_lasted = stuck_since.is_some_and(|since| since.elapsed() >= CONDITION_AFTER);
@@ -104,7 +106,7 @@ impl RotationService {
             .open()
             .filter(|open| !open.is_forced());
         String::from_iter(open.map(|open| {
-            let id = progress::id(directory.cluster(), open);
+            let id = open.id(directory.cluster());
             format!(". To continue without them: `chancery rotate -resume {id} -force`")
         }))
     }

@@ -6,20 +6,24 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | `facts` | what the planner knows besides the replicated state |
+//! | `backups` | whether a backup would survive the revocation of a root; pure |
 //! | `verifiers` | who has to know or forget a key, and how far each one is; pure |
 //! | `planner` | the next steps, and whom they wait for; pure |
 //! | `survey` | collects the facts from the members |
 //! | `leader` | takes the steps, and reports the waits |
 //! | `text` | describes waits for people |
 //! | `service` | starts, shows and cancels a rotation |
+//! | `repeat` | whether a second command after a theft must name the open rotation |
 //! | `preview` | what a rotation would replace, and whom it would interrupt |
 //! | `progress` | how far it is |
 
+mod backups;
 mod facts;
 mod leader;
 mod planner;
 mod preview;
 mod progress;
+mod repeat;
 mod service;
 mod survey;
 mod text;
@@ -27,6 +31,7 @@ mod verifiers;
 
 use std::sync::{Arc, Mutex};
 
+use chancery_api::chancery::cluster::v1::BackupStatus;
 use chancery_cluster::peer_channels::PeerChannels;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_inspect::Contacts;
@@ -62,6 +67,8 @@ pub struct RotationService {
     pub isolated_parent: Option<Arc<Parent>>,
     /// While this node leads: what rotations wait for, one line each.
     pub waits: Arc<Mutex<Vec<String>>>,
+    /// This node's backups; `None` until it has read their records.
+    pub backup: Arc<Mutex<Option<BackupStatus>>>,
     /// Held during a survey, so that callers cannot multiply the work.
     pub surveying: Arc<tokio::sync::Mutex<()>>,
 }

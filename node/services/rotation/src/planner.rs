@@ -9,15 +9,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use chancery_issuance::authority::plan::{LEARNING, is_current, notice, takes_over_at};
+use chancery_issuance::authority::plan::{
+    LEARNING, LOST_FOR, is_current, is_needless, must_retire, notice, takes_over_at,
+};
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{
     AuthorityName, BeginRotation, Command, EndRotation, NoteRemovedServer, NoteTrustingHosts,
 };
 use chancery_raft_store::model::AuthorityStatus::{Active, Old, Prepared, Revoked};
 use chancery_raft_store::model::{
-    Authority, AuthorityKind, BundleAuthority, Goal, HostList, RemovedServer, Rotation,
-    RotationReason,
+    Authority, AuthorityKind, BundleAuthority, HostList, RemovedServer, Rotation, RotationReason,
 };
 
 use crate::facts::Facts;
@@ -26,8 +27,6 @@ use crate::verifiers::{Need, Question, Standing, Verifier};
 
 /// Seconds in which a removed server can report that it has deleted its keys.
 const REPORTS_WITHIN: i64 = 30;
-/// Seconds after a restore or a recovery in which a lost server may still turn up.
-const LOST_FOR: i64 = 7 * 86_400;
 /// Seconds in which a downstream cluster replaces a published key that is tainted.
 const REPLACES_WITHIN: i64 = LEARNING + 5;
 /// Those who have not confirmed a scheduled key are named at most this many seconds before it signs.
@@ -288,33 +287,10 @@ impl<'a> Planner<'a> {
 
     /// Why an authority that no longer signs has to leave the bundle before it expires.
     fn retirement_urgency(&self, old: &Authority) -> Option<Urgency> {
-        let (directory, time) = (self.directory, self.facts.time);
-        let active = || {
-            directory
-                .authorities_of(old.kind())
-                .filter(|a| a.status() == Active)
-        };
-        if self.is_upgraded
-            && (old.goal() == Goal::Retire || old.compromised || old.wrong_date.is_some())
-        {
-            return Some(self.urgency(old));
+        match must_retire(self.directory, old) {
+            true => Some(self.urgency(old)),
+            false => is_needless(self.directory, old, self.facts.time).then_some(Urgency::None),
         }
-        let restored_at = directory
-            .cluster()
-            .past_epochs
-            .last()
-            .map_or(0, |past| past.ended_at_ms.div_euclid(1_000));
-        let is_abandoned = old.node_id != 0
-            && directory.member(old.node_id).is_none()
-            && (!old.vacant || time.settled().has_passed(restored_at + LOST_FOR));
-        let is_left_in_files = self.is_upgraded
-            && old.has_file_key()
-            && !old.vacant
-            && (old.is_outside(directory.cluster().authority_scope())
-                || active().any(|a| a.slot == old.slot && !a.has_file_key()));
-        let is_needless = (is_abandoned || is_left_in_files) && active().next().is_some();
-        (is_needless && old.is_in_bundle() && !time.settled().has_passed(old.expires_at))
-            .then_some(Urgency::None)
     }
 
     /// Taints an old authority, and later revokes it.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chancery_api::chancery::cluster::v1::BackupStatus;
 use chancery_api::chancery::department::v1::estate_client::EstateClient;
 use chancery_api::chancery::department::v1::{GetOwnKeysRequest, OwnKeys};
 use chancery_api::chancery::rotation::v1 as api;
@@ -21,6 +22,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use crate::RotationService;
+use crate::backups::Backups;
 use crate::facts::{Facts, Hosts};
 
 /// Time for the members to apply the state of this node.
@@ -36,9 +38,15 @@ impl RotationService {
     /// The facts that this node has without asking anybody.
     pub(crate) fn local_facts(&self) -> Facts {
         let (state, mut settings) = (&self.state, self.settings);
-        for status in state.members().statuses().values() {
+        let own = chancery_base::lock(&self.backup).clone();
+        let mut backups = vec![own.unwrap_or_else(|| BackupStatus {
+            is_in_use: true,
+            ..BackupStatus::default()
+        })];
+        for status in state.members().statuses().into_values() {
             settings.refresh_hint = settings.refresh_hint.max(status.refresh_hint);
             settings.key_cache_seconds = settings.key_cache_seconds.max(status.key_cache_seconds);
+            backups.extend(status.backup);
         }
         settings.has_offline_ca &= !has_own_roots(
             state
@@ -59,6 +67,7 @@ impl RotationService {
             settings,
             members,
             wrong_clocks,
+            backups: Backups(backups),
             bundle_sequence: state.local().cluster().bundle_sequence,
             has_parent: self
                 .upstream
@@ -106,6 +115,7 @@ impl RotationService {
             );
         }
         Facts {
+            stale_after: Some(applied.after(state.stale_limit()).as_secs().cast_signed() + 1),
             behind: applied.missing.into_iter().collect(),
             hosts,
             keys_at_parent,

@@ -9,6 +9,7 @@ use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Authority, AuthorityKind, RotationReason};
 use chancery_telemetry::rfc3339;
 
+use crate::backups::Missing;
 use crate::facts::{Facts, date_jump};
 use crate::planner::{Cause, Urgency, Wait};
 use crate::verifiers::{Need, Verifier, may_be_online, proxy_seconds};
@@ -63,18 +64,20 @@ pub(crate) fn needs_person(directory: &Directory, facts: &Facts, wait: &Wait) ->
 }
 
 /// Whether a wait ends by itself at a known time.
-pub(crate) fn is_timed(wait: &Wait) -> bool {
+pub(crate) fn is_timed(directory: &Directory, wait: &Wait) -> bool {
     use Verifier::{Holder, Jobs, Kubelets, OidcVerifiers, OtherHolders, Partners, Proxies};
-    if let Cause::Verifier(_, Verifier::ProxiesBelow(reported)) = &wait.cause {
-        return !reported.is_overdue;
+    let Cause::Verifier(_, verifier) = &wait.cause else {
+        return false;
+    };
+    match verifier {
+        Verifier::ProxiesBelow(reported) => !reported.is_overdue,
+        Verifier::Server(node) => directory.member(*node).is_none(),
+        Verifier::Backup(missing) => matches!(missing, Missing::Copy { .. }),
+        Holder { .. } | OtherHolders(_) | Jobs | Partners | Kubelets | Proxies | OidcVerifiers => {
+            true
+        }
+        _ => false,
     }
-    matches!(
-        wait.cause,
-        Cause::Verifier(
-            _,
-            Holder { .. } | OtherHolders(_) | Jobs | Partners | Kubelets | Proxies | OidcVerifiers
-        )
-    )
 }
 
 /// Names the keys on the disks of removed servers that the last rotation could not retire, for as long as they are trusted.
@@ -217,6 +220,36 @@ fn sentence(directory: &Directory, facts: &Facts, wait: &Wait) -> String {
             )
         }
         (Verifier::Clock, _) => date_warning(date_jump(facts.time).unwrap_or(0)),
+        (Verifier::Backup(_), Need::Dropped) => {
+            "hosts do not trust a server that is restored from an earlier backup, so copy a new one off the servers now".to_owned()
+        }
+        (Verifier::Backup(missing), _) => of_backup(directory, *missing, authority),
+    }
+}
+
+fn of_backup(directory: &Directory, missing: Missing, root: &Authority) -> String {
+    let why = "because its revocation makes the earlier backups useless";
+    match missing {
+        Missing::Backup => format!(
+            "the old root stays until there is a new backup, {why}. If the servers write none by themselves, take one as usual"
+        ),
+        Missing::Upload => format!(
+            "the old root stays until the object store has a new backup, {why}. If that lasts, `chancery status` says why"
+        ),
+        Missing::Copy { until } => {
+            let open = directory.rotations().open();
+            let sooner = open.filter(|open| open.replaces(root)).map(|open| {
+                let id = open.id(directory.cluster());
+                format!(
+                    ". If you have that copy, continue with `chancery rotate -resume {id} -force`"
+                )
+            });
+            format!(
+                "the old root stays until {}, so that you can copy the newest backup off the servers, {why}{}",
+                rfc3339(until),
+                sooner.unwrap_or_default()
+            )
+        }
     }
 }
 

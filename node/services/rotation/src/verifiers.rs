@@ -12,9 +12,10 @@ use chancery_issuance::signing::Job;
 use chancery_raft_store::Directory;
 use chancery_raft_store::directory::proxies::parse_holder;
 use chancery_raft_store::model::{
-    Agent, Authority, AuthorityKind, AuthorityStatus, Child, LockKind, Rotation,
+    Agent, Authority, AuthorityKind, AuthorityStatus, Child, LockKind, Rotation, RotationReason,
 };
 
+use crate::backups::Missing;
 use crate::facts::{Facts, date_jump};
 
 /// A host that has not called for longer is offline. SPIRE's agent calls every 5 s.
@@ -71,6 +72,8 @@ pub(crate) enum Verifier {
     LockedWorkloads,
     /// The date, which decides what has expired.
     Clock,
+    /// Whoever has to restore the cluster after all servers are lost.
+    Backup(Missing),
 }
 
 /// What a downstream cluster has reported about its Istio proxies.
@@ -153,6 +156,7 @@ impl Question<'_> {
                 }
             }
         }
+        all.extend(self.missing_backup().map(Verifier::Backup));
         all
     }
 
@@ -223,6 +227,32 @@ impl Question<'_> {
                 (Some(_), Some(_)) => Standing::Waived,
                 (Some(_), None) => Standing::Waiting,
             },
+            Verifier::Backup(missing) => self.of_backup(*missing),
+        }
+    }
+
+    /// What the revocation of a root needs, or has left to do. A stolen root never waits for a backup.
+    fn missing_backup(&self) -> Option<Missing> {
+        let (root, time) = (self.authority, self.facts.time);
+        let is_concerned = root.kind() == AuthorityKind::X509
+            && root.tainted
+            && !root.has_upstream_root()
+            && !time.settled().has_passed(root.expires_at)
+            && (self.need == Need::Dropped || self.need == Need::Released && !self.is_theft);
+        let tainted_at = time.unix_seconds() - self.since();
+        let missing = self.facts.backups.missing(&root.id, tainted_at, time);
+        missing.filter(|_| is_concerned)
+    }
+
+    /// A person who has asked for the revocation is told to copy the backup. Otherwise a daily job needs its time.
+    fn of_backup(&self, missing: Missing) -> Standing {
+        let is_asked_for = self.directory.rotations().open().is_some_and(|open| {
+            open.reason() != RotationReason::Removal && open.replaces(self.authority)
+        });
+        match (self.need, missing) {
+            (Need::Dropped, _) => Standing::Waived,
+            (_, Missing::Copy { .. }) if is_asked_for => Standing::Waived,
+            _ => self.unconfirmed(),
         }
     }
 
@@ -487,6 +517,9 @@ impl Question<'_> {
                     && member.is_some_and(|m| m.server_svid_issuer == self.authority.id) =>
             {
                 return match self.is_theft && self.lacks_signing_key(node) {
+                    _ if self.has_stopped_issuing(node) && !has_spire_agents(self.directory) => {
+                        Standing::Waived
+                    }
                     _ if is_down => self.unconfirmed(),
                     true if facts.unheard.contains(&node) => self.unconfirmed(),
                     // It closes its agent port when it applies the revocation.
@@ -511,8 +544,17 @@ impl Question<'_> {
             false => Standing::Confirmed,
             // It may be the thief's. Its hosts are waited for like all others.
             true if member.is_none() && self.is_theft => Standing::Expired,
+            true if self.has_stopped_issuing(node) => Standing::Waived,
             true => self.unconfirmed(),
         }
+    }
+
+    /// Whether a server is down or cannot store changes, and the authority's last change is so old that no server issues
+    /// from an earlier state.
+    fn has_stopped_issuing(&self, node: u64) -> bool {
+        self.authority.changed.is_some()
+            && self.facts.behind.contains(&node)
+            && self.facts.stale_after.is_some_and(|at| self.since() > at)
     }
 
     /// Whether a shared authority signs without this member, which therefore cannot replace its server SVID.
@@ -598,6 +640,10 @@ pub(crate) fn hosts(directory: &Directory) -> impl Iterator<Item = &Arc<Agent>> 
     directory
         .agents_after(0)
         .filter(move |agent| !agent.is_banned_for_good() && !is_server(agent))
+}
+
+fn has_spire_agents(directory: &Directory) -> bool {
+    hosts(directory).any(|agent| !agent.agent_version.starts_with("chancery-"))
 }
 
 /// Seconds that this cluster's Istio proxies need to receive the roots; 0 if it has none.

@@ -2,14 +2,18 @@
 
 use chancery_conditions::Finding;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, RunningTime};
+use chancery_raft_store::model::{
+    Authority, AuthorityKind, AuthorityStatus, ClusterTime, RunningTime,
+};
 use chancery_telemetry::rfc3339;
+
+use crate::authority::plan::{is_needless, must_retire};
 
 /// The time that a new cluster has for the first backup of its HSM.
 const SETUP_TIME: RunningTime = RunningTime(86_400_000);
 
-/// The findings of `tainted_authority_trusted` at `now` (Unix seconds). A rotation revokes what it has tainted.
-pub(super) fn tainted(directory: &Directory, now: i64) -> Vec<Finding> {
+/// The findings of `tainted_authority_trusted` at `now` (Unix seconds). It leaves out what the leader revokes by itself.
+pub(super) fn tainted(directory: &Directory, now: i64, time: ClusterTime) -> Vec<Finding> {
     let rotation = directory.rotations().open();
     let is_left = |a: &Authority| {
         a.tainted
@@ -20,6 +24,8 @@ pub(super) fn tainted(directory: &Directory, now: i64) -> Vec<Finding> {
             && !a.compromised
             && !a.has_upstream_root()
             && rotation.is_none_or(|rotation| !rotation.replaces(a))
+            && !must_retire(directory, a)
+            && !is_needless(directory, a, time)
     };
     let finding = |a: &Authority| {
         let place = match directory.member(a.node_id) {

@@ -59,9 +59,11 @@ async fn watch_state(issuer: &Issuer, refresh_hint: Option<Duration>, name: Name
         new.extend(stolen.update(boottime, unfinished.map(|cause| (String::new(), cause))));
         let moving = file_keys::cause(issuer, now);
         new.extend(from_files.update(boottime, moving.map(|cause| (String::new(), cause))));
-        let running = issuer.state().cluster_time().running();
+        let time = issuer.state().cluster_time();
+        let running = time.running();
         HSM_BACKUP_MISSING.replace_findings(duties::hsm_backup(&issuer.state().local(), running));
-        TAINTED_AUTHORITY_TRUSTED.replace_findings(duties::tainted(&issuer.state().local(), now));
+        let tainted = duties::tainted(&issuer.state().local(), now, time);
+        TAINTED_AUTHORITY_TRUSTED.replace_findings(tainted);
         for cause in new {
             tracing::warn!("{cause}");
         }

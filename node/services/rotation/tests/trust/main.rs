@@ -14,6 +14,8 @@
     reason = "the model uses only the pure parts of the product's modules"
 )]
 
+#[path = "../../src/backups.rs"]
+mod backups;
 #[path = "../../src/facts.rs"]
 #[allow(unreachable_pub)]
 mod facts;

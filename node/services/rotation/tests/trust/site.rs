@@ -415,6 +415,7 @@ impl Site {
             members: self.provers(),
             bundle_sequence: self.directory.cluster().bundle_sequence,
             behind: down.clone(),
+            stale_after: Some(751),
             unheard: down,
             hosts: Hosts::new(&Vec::from_iter(
                 self.running().iter().map(|id| report(&self.servers[id])),
