@@ -31,8 +31,8 @@ use crate::apply::{DefaultTtls, Withdrawal, WithdrawalResult, fold_digest};
 use crate::log::key;
 use crate::machine::transfer::{Filler, build, cleared, current_column, for_each_row};
 use crate::model::{
-    Authority, AuthorityScope, AuthorityStatus, Cluster, Entry, EpochEnd, Goal, KeyIntent, Member,
-    PastEpoch, RemovedServer, Rotations, TokenLogin,
+    Authority, AuthorityScope, AuthorityStatus, Cluster, Entry, EpochEnd, FormerAddress, Goal,
+    KeyIntent, Member, PastEpoch, RemovedServer, Rotations, TokenLogin,
 };
 use crate::snapshot::{self, Snapshots};
 use crate::store::{Batch, Column, Durability, Row, Store, StoreError};
@@ -232,6 +232,7 @@ struct Conversion<'a> {
     node_id_max: u64,
     /// The members of the past epoch whose disks are gone.
     lost: Vec<u64>,
+    former_addresses: Vec<FormerAddress>,
     has_copied_keys: bool,
     rotations: Rotations,
     /// Rows that the new epoch wrote.
@@ -254,6 +255,7 @@ impl<'a> Conversion<'a> {
             revision_max: 0,
             node_id_max: 0,
             lost: Vec::new(),
+            former_addresses: Vec::new(),
             has_copied_keys: false,
             rotations: Rotations::default(),
             written: Writes::new(),
@@ -296,6 +298,7 @@ impl<'a> Conversion<'a> {
             Table::Members => {
                 let member: Member = decode(table, &value)?;
                 self.node_id_max = self.node_id_max.max(member.node_id);
+                self.former_addresses.push(FormerAddress::of(&member));
                 let is_own = member.peer_address == self.beginning.member.peer_address;
                 if !(member.is_disk_safe || is_own && self.beginning.keeps_own_disk) {
                     self.lost.push(member.node_id);
@@ -425,6 +428,13 @@ impl<'a> Conversion<'a> {
         let kept_from = cluster.past_epochs.len().saturating_sub(PastEpoch::KEPT);
         cluster.past_epochs.drain(..kept_from);
         cluster.last_node_id = node_id;
+        for former in self
+            .former_addresses
+            .iter()
+            .filter(|_| cluster.is_upgraded())
+        {
+            self.rotations.add_former_address(former.clone());
+        }
         if beginning.keys == KeptKeys::NoneForDrill {
             cluster.set_authority_scope(AuthorityScope::Copied);
             self.rotations = Rotations::default();

@@ -70,6 +70,7 @@ pub(crate) fn commands() -> Vec<Command> {
 pub(crate) fn records() -> Vec<(String, Sample)> {
     let rotations = Rotations {
         stolen_nodes: Vec::new(),
+        former_addresses: Vec::new(),
         last: Some(Rotation {
             sequence: 1,
             reason: 2,

@@ -183,7 +183,9 @@ pub fn breach_status(breach: &Breach) -> Status {
     match breach.rule() {
         _ if breach.is_quota() => Status::resource_exhausted(text),
         Rule::Suspended => of_department(Status::failed_precondition(text)),
-        Rule::OtherCluster | Rule::DifferentClaims => Status::failed_precondition(text),
+        Rule::OtherCluster | Rule::DifferentClaims | Rule::HeldBack | Rule::UnconfirmedServers => {
+            Status::failed_precondition(text)
+        }
         Rule::Locked => of_department(Status::permission_denied(text)),
         _ => Status::permission_denied(text),
     }

@@ -132,6 +132,9 @@ pub(super) fn announce(txn: &mut Txn<'_>, command: &AnnounceMember) -> Ruling {
     }
     member.is_disk_safe &= command.boot == member.boot;
     member.boot = command.boot;
+    if command.api_address != member.api_address {
+        super::stolen::note_move(txn, &member)?;
+    }
     member.api_address.clone_from(&command.api_address);
     member.version.clone_from(&command.version);
     if !command.peer_address.is_empty() && command.peer_address != member.peer_address {

@@ -1,13 +1,59 @@
 //! Shuts out stolen servers. The rotation that they need waits until they cannot get its keys.
 
+use super::confine::Verdict;
 use super::rotation::{add_missing, end_access};
 use super::{Ruling, member};
 use crate::command::{
-    BeginRotation, ChangeMembers, Outcome, Refusal, RemoveStolenMember, ReportStolenServer,
+    Actor, BeginRotation, ChangeMembers, Command, Outcome, Refusal, RemoveStolenMember,
+    ReportStolenServer,
 };
-use crate::model::{Agent, DownstreamMember, MemberRole, OwedRotation, Rotations};
+use crate::model::{
+    Agent, DownstreamMember, FormerAddress, Invited, Member, MemberRole, OwedRotation,
+    RotationReason, Rotations,
+};
 use crate::store::StoreError;
 use crate::view::Txn;
+
+/// Keeps the thief from deciding about the servers that a rotation holds back.
+pub(super) fn check_caller(txn: &Txn<'_>, actor: Option<&Actor>, command: &Command) -> Verdict {
+    // Parts of the server have no method.
+    let Some(caller) = actor.filter(|actor| !actor.method.is_empty()) else {
+        return Ok(());
+    };
+    let is_about_servers = match command {
+        Command::RemoveStolenMember(_)
+        | Command::ReportStolenServer(_)
+        | Command::ChangeMembers(_)
+        | Command::CreateNodeToken(_) => true,
+        Command::CreateInvitation(c) => c.invitation.kind() == Invited::Server,
+        Command::BeginRotation(c) => c.reason() == RotationReason::Compromised,
+        _ => false,
+    };
+    if !(is_about_servers || caller.is_local()) || !txn.is_upgraded()? {
+        return Ok(());
+    }
+    let all = txn.rotations()?;
+    // The leader takes the steps of a rotation in the name of its caller, and may be held back itself.
+    let is_step = match command {
+        Command::BeginRotation(c) if all.owed.as_ref().is_some_and(|owed| owed.begin == *c) => true,
+        _ => !is_about_servers && all.open().is_some_and(|open| open.actor.as_ref() == actor),
+    };
+    if is_step || !all.is_theft_unresolved() {
+        return Ok(());
+    }
+    let members = txn.members()?;
+    Ok(all.check_decider(&Vec::from_iter(&members), txn.admin_socket_of, caller)?)
+}
+
+/// Call it before a member gets another address for agents.
+pub(super) fn note_move(txn: &mut Txn<'_>, member: &Member) -> Result<(), StoreError> {
+    if txn.is_upgraded()? && !member.api_address.is_empty() {
+        let mut all = txn.rotations()?;
+        all.add_former_address(FormerAddress::of(member));
+        txn.put_rotations(&all);
+    }
+    Ok(())
+}
 
 /// A repeat only confirms members.
 pub(super) fn remove_member(txn: &mut Txn<'_>, command: &RemoveStolenMember) -> Ruling {

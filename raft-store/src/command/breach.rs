@@ -107,6 +107,10 @@ pub enum Rule {
     DifferentClaims = 44,
     /// A custom resource or a set gives no entry an IP address as a DNS name. `limit` is the right field.
     AddressAsDnsName = 45,
+    /// The admin socket of a server that a thief may have added changes nothing. `limit` names the confirmed servers.
+    HeldBack = 46,
+    /// While such servers exist, only callers above doubt decide about servers. `limit` names the confirmed ones.
+    UnconfirmedServers = 47,
 }
 
 impl Breach {
@@ -152,7 +156,27 @@ impl fmt::Display for Breach {
                 "department {name} may not have the {what} {value}, nor change an entry that has it; {update} {flag}`"
             ),
         };
+        let who_decides = || {
+            match limit.as_str() {
+            "" => "No server is confirmed yet, so use the sign-in that has reported the theft, or `chancery lock -server` in the parent cluster if you \
+                   reported it there. If that is impossible, run `chancery cluster recover` on a server that is yours"
+                .to_owned(),
+            _ => format!(
+                "Run the command as root on node {limit}, or with the sign-in that has reported the theft. If these are lost, run \
+                 `chancery cluster recover` on a server that is yours"
+            ),
+        }
+        };
         f.write_str(&match self.rule() {
+            Rule::HeldBack => format!(
+                "the thief may have added node {value}, which you have called, so its admin socket changes nothing and confirms no server. {}",
+                who_decides()
+            ),
+            Rule::UnconfirmedServers => format!(
+                "a server is not confirmed since the theft (node {value}), and the thief may have made administrators. So this caller may not confirm, \
+                 lock, add or remove servers. {}",
+                who_decides()
+            ),
             Rule::Claim => not_allowed("claim", "-allowClaim", "allowed_claims"),
             Rule::SubjectField => not_allowed("subject field", "-allowSubject", "allowed_subject_fields"),
             Rule::IpAddress => not_allowed("IP address", "-allowIP", "allowed_ip_ranges"),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Directory;
-use crate::command::BeginRotation;
+use crate::command::{Actor, BeginRotation, Breach};
 use crate::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, DownstreamMember, Member, Rotations,
 };
@@ -114,21 +114,20 @@ impl Directory {
             })
     }
 
-    /// If a rotation after a theft holds the member `called` back: the members on which a person can confirm it. A
-    /// member must not confirm itself or others while one of these exists.
-    pub fn members_that_confirm(&self, called: u64) -> Vec<u64> {
-        let rotations = &self.rotations;
-        if !self
-            .member(called)
-            .is_some_and(|member| rotations.holds_back(member))
-        {
-            return Vec::new();
-        }
-        self.members()
-            .filter(|member| !rotations.holds_back(member))
-            .map(|member| member.node_id)
-            .filter(|node_id| !rotations.stolen_nodes.contains(node_id))
-            .collect()
+    /// See [`Rotations::check_decider`].
+    ///
+    /// # Errors
+    /// `apply` would refuse this caller's decision about servers.
+    pub fn check_decider(&self, called: u64, caller: &Actor) -> Result<(), Breach> {
+        let members = Vec::from_iter(self.members().map(|member| &**member));
+        self.rotations.check_decider(&members, called, caller)
+    }
+
+    /// See [`Rotations::stolen_addresses`].
+    pub fn stolen_addresses(&self) -> Vec<String> {
+        let members = Vec::from_iter(self.members().map(|member| &**member));
+        let stolen = self.rotations.stolen_addresses(&members);
+        stolen.into_iter().map(str::to_owned).collect()
     }
 
     /// The command of the rotation that stolen servers need, once they cannot get its keys.

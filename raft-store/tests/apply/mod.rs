@@ -27,6 +27,7 @@ mod rotations;
 mod scope;
 mod sets;
 mod standing;
+mod stolen;
 mod svid_values;
 mod swarms;
 mod tokens;

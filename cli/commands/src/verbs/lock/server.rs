@@ -72,7 +72,7 @@ pub(super) async fn run(
                 .map(|one| format!(" -confirmServer {}", shell_word(&one.name))),
         );
         left.push(format!(
-            "The thief may have added these servers, and they can still administer their cluster: {}. Run `lock -server` now for \
+            "The thief may have added these servers, and they are still members of their cluster: {}. Run `lock -server` now for \
              each that is not yours, and repeat this command for the others with{flags}",
             names.join(", ")
         ));

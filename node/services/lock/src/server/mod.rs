@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use chancery_api::chancery::lock::v1 as api;
+use chancery_cluster::state_handle::breach_status;
 use chancery_inspect::disruption::list;
 use chancery_inspect::downstream_keys::why_rotation_waits;
 use chancery_inspect::host_names::host_name;
@@ -50,6 +51,11 @@ impl LocksService {
                 "`lock -server` needs a finished upgrade: {upgrade}. If the stolen server holds it back, first run `chancery cluster remove` for it"
             ))
         })?;
+        if may_administer {
+            let me = self.state.consensus().me();
+            let decides = self.state.local().check_decider(me, call.actor);
+            decides.map_err(|breach| breach_status(&breach))?;
+        }
         let mut incident = Incident {
             service: self,
             call,
