@@ -10,6 +10,7 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use chancery_identity::bundle::X509Authority;
 use chancery_identity::x509_svid::read_validity;
@@ -105,6 +106,60 @@ async fn request(
     servers.set_tls(config);
     let bundle = servers.call(get_bundle).await?;
     Ok(own_bundle(&bundle, &known.trust_domain)?.roots())
+}
+
+/// A TLS configuration without a credential that accepts any server. After the handshake, the flag says whether the
+/// server has a current or a retained SVID below one of the `known` roots.
+pub(crate) fn config_for_any_server(
+    known: Option<Trust>,
+) -> Result<(rustls::ClientConfig, Arc<AtomicBool>), rustls::Error> {
+    let mut config = client_config(None, None)?;
+    let is_verified = Arc::new(AtomicBool::new(false));
+    if let Some(trust) = known {
+        let algorithms = config.crypto_provider().signature_verification_algorithms;
+        config.alpn_protocols.extend(protocols(&trust.roots));
+        let verifier = RecordResult {
+            verifier: ValidSince {
+                trust,
+                last_renewal: 0,
+                expired_for_max: ASSUMED_OFFLINE,
+                algorithms,
+            },
+            is_verified: Arc::clone(&is_verified),
+            algorithms,
+        };
+        config
+            .dangerous()
+            .set_certificate_verifier(Arc::new(verifier));
+    }
+    Ok((config, is_verified))
+}
+
+/// Accepts any server that has the key of its certificate, and records what `verifier` says.
+#[derive(Debug)]
+struct RecordResult {
+    verifier: ValidSince,
+    is_verified: Arc<AtomicBool>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for RecordResult {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let result = self
+            .verifier
+            .verify_server_cert(leaf, intermediates, name, ocsp, now);
+        self.is_verified.store(result.is_ok(), Ordering::Relaxed);
+        Ok(ServerCertVerified::assertion())
+    }
+
+    chancery_base::verify_handshake_signatures!();
 }
 
 fn protocols(roots: &[Vec<u8>]) -> Vec<Vec<u8>> {

@@ -108,6 +108,7 @@ impl Host {
         if let Some(source) = source {
             servers = servers.with_source(source);
         }
+        servers.avoid_stolen_servers(Vec::new());
         identity.introduce(&servers)?;
         let silent = Status::deadline_exceeded("a host did not receive its SVIDs in time");
         let (start, mut started) = watch::channel(Err(silent));

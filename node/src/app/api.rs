@@ -198,7 +198,11 @@ impl Api {
                 parts.admin_ids.subscribe(),
                 istio.clone(),
             ),
-            region: RegionService::new(config.region.clone(), parts.health.impaired()),
+            region: RegionService::new(
+                config.region.clone(),
+                parts.health.impaired(),
+                state.clone(),
+            ),
             return_within: config.agents.return_within,
         };
         let invitations = InvitationsService {

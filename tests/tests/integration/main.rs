@@ -99,6 +99,7 @@ mod setup;
 mod spire_names;
 mod starts;
 mod stolen_machines;
+mod stolen_servers;
 mod svid;
 mod svid_values;
 mod swarm_commands;

@@ -22,6 +22,17 @@ impl Address {
             socket: Some(socket),
         }
     }
+
+    /// Whether it was found for this `host:port`.
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        match (name.parse::<SocketAddr>(), name.rsplit_once(':')) {
+            (Ok(socket), _) => *self == Self::from(socket),
+            (_, Some((host, port))) => {
+                self.host.eq_ignore_ascii_case(host) && port.parse() == Ok(self.port)
+            }
+            (_, None) => false,
+        }
+    }
 }
 
 impl From<SocketAddr> for Address {

@@ -56,7 +56,9 @@ impl Connections {
     /// The connection to a node.
     pub(super) fn to(&mut self, address: &Address) -> Channel {
         let protocols = self.shared.cluster_protocols(address);
-        let channel = self.open_or_temporary(address);
+        let channel = self
+            .open(address)
+            .unwrap_or_else(|| dial(address, &self.config, &self.shared, Purpose::Calls));
         let connection = Connection {
             channel: channel.clone(),
             protocols,
@@ -67,14 +69,15 @@ impl Connections {
     }
 
     /// The connection to a node if there is one. Otherwise a new one, which closes when it is
-    /// dropped.
+    /// dropped. Use it only to measure the distance, because it may lead to a stolen server.
     pub(super) fn open_or_temporary(&self, address: &Address) -> Channel {
-        match self.channels.get(address) {
-            Some(open) if open.protocols == self.shared.cluster_protocols(address) => {
-                open.channel.clone()
-            }
-            _ => dial(address, &self.config, &self.shared),
-        }
+        self.open(address)
+            .unwrap_or_else(|| dial(address, &self.config, &self.shared, Purpose::Distance))
+    }
+
+    fn open(&self, address: &Address) -> Option<Channel> {
+        let open = self.channels.get(address)?;
+        (open.protocols == self.shared.cluster_protocols(address)).then(|| open.channel.clone())
     }
 
     /// The next call opens a new connection.
@@ -94,35 +97,75 @@ impl Connections {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Calls,
+    /// The wait for the other servers' answers about stolen ones would falsify it.
+    Distance,
+}
+
 fn dial(
     address: &Address,
     config: &Arc<ArcSwap<rustls::ClientConfig>>,
     shared: &Arc<Shared>,
+    purpose: Purpose,
 ) -> Channel {
     let (address, shared) = (address.clone(), Arc::clone(shared));
     let config = Arc::clone(config);
     let connector = tower::service_fn(move |_: Uri| {
         let (address, shared) = (address.clone(), Arc::clone(&shared));
-        let mut config = config.load_full();
-        let protocols = shared.cluster_protocols(&address);
-        Arc::make_mut(&mut config).alpn_protocols.extend(protocols);
+        let config = config.load_full();
         async move {
             let stream = connect(&address, &shared).await?;
-            stream.set_nodelay(true)?;
-            let connector = tokio_rustls::TlsConnector::from(config);
-            let stream = connector
-                .connect(server_name(&address), stream)
+            let stream = handshake(stream, &address, config, &shared)
                 .await
                 .map_err(|error| chancery_tls::report_refusal(&address.to_string(), error))
                 .map_err(|error| shared.handshake_error(&address, error))?;
+            if purpose == Purpose::Calls {
+                shared.refuse_stolen(&address).await?;
+            }
             Ok::<_, std::io::Error>(TokioIo::new(stream))
         }
     });
+    endpoint().connect_with_connector_lazy(connector)
+}
+
+/// A connection to a server that may be stolen. It reports no conditions, and closes when it is dropped.
+pub(super) fn dial_unchecked(
+    address: &Address,
+    config: rustls::ClientConfig,
+    shared: &Arc<Shared>,
+) -> Channel {
+    let (address, config, shared) = (address.clone(), Arc::new(config), Arc::clone(shared));
+    let connector = tower::service_fn(move |_: Uri| {
+        let (address, config, shared) = (address.clone(), Arc::clone(&config), Arc::clone(&shared));
+        async move {
+            let stream = connect(&address, &shared).await?;
+            let stream = handshake(stream, &address, config, &shared).await?;
+            Ok::<_, std::io::Error>(TokioIo::new(stream))
+        }
+    });
+    endpoint().connect_with_connector_lazy(connector)
+}
+
+fn endpoint() -> Endpoint {
     Endpoint::from_static("http://server")
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .connect_with_connector_lazy(connector)
+}
+
+async fn handshake(
+    stream: TcpStream,
+    address: &Address,
+    mut config: Arc<rustls::ClientConfig>,
+    shared: &Shared,
+) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+    stream.set_nodelay(true)?;
+    let protocols = shared.cluster_protocols(address);
+    Arc::make_mut(&mut config).alpn_protocols.extend(protocols);
+    let connector = tokio_rustls::TlsConnector::from(config);
+    connector.connect(server_name(address), stream).await
 }
 
 async fn connect(address: &Address, shared: &Shared) -> std::io::Result<TcpStream> {

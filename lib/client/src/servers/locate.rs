@@ -118,7 +118,7 @@ async fn check_health(shared: Arc<Shared>, connections: Arc<Mutex<Connections>>,
         }
         let channel = lock(&connections).to(&address);
         let mut client = RegionClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let call = client.get_region(wire::request(GetRegionRequest {}, SAMPLE_TIMEOUT));
+        let call = client.get_region(wire::request(GetRegionRequest::default(), SAMPLE_TIMEOUT));
         match tokio::time::timeout(SAMPLE_TIMEOUT, call).await {
             Ok(Ok(answer)) => lock(&shared.nodes).set_impaired(&address, answer.get_ref().impaired),
             Ok(Err(status)) if status.code() == Code::Unimplemented => return,
@@ -137,7 +137,7 @@ async fn measure(channel: Channel) -> Result<Location, Status> {
     };
     for _ in 0..SAMPLES_MAX {
         let began = Instant::now();
-        let call = client.get_region(wire::request(GetRegionRequest {}, SAMPLE_TIMEOUT));
+        let call = client.get_region(wire::request(GetRegionRequest::default(), SAMPLE_TIMEOUT));
         let answer = tokio::time::timeout(SAMPLE_TIMEOUT, call).await;
         match answer.map_err(|_| Status::deadline_exceeded("no answer in time"))? {
             Ok(answer) => location.region = answer.into_inner().region,

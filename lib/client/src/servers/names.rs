@@ -22,7 +22,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const NODES_MAX: usize = 64;
 
 /// Names of nodes as `host:port`, and their addresses.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Names {
     /// From the configuration.
     pub(super) configured: Vec<String>,
@@ -76,6 +76,25 @@ impl Names {
         all.filter(|name| name.parse::<SocketAddr>().is_err() && self.proxied(name).is_none())
             .cloned()
             .collect()
+    }
+
+    /// Names that need a lookup, and have no address yet.
+    pub(super) fn unresolved(&self) -> BTreeSet<String> {
+        let mut names = self.to_look_up();
+        names.retain(|name| !self.resolved.contains_key(name));
+        names
+    }
+
+    /// The known sockets of these names, except those that another member has too, as behind a TLS router.
+    pub(super) fn sockets_only_of(&self, names: &[String]) -> BTreeSet<SocketAddr> {
+        let sockets = |name: &String| {
+            let resolved = self.resolved.get(name).cloned();
+            resolved.unwrap_or_else(|| Vec::from_iter(name.parse().ok()))
+        };
+        let others = self.members.iter().filter(|name| !names.contains(name));
+        let shared: BTreeSet<SocketAddr> = others.flat_map(sockets).collect();
+        let all = names.iter().flat_map(sockets);
+        all.filter(|socket| !shared.contains(socket)).collect()
     }
 
     /// The address of a name that a proxy resolves.

@@ -134,7 +134,7 @@ impl World {
         eventually("a node that is not impaired", LIMIT, || async {
             let channel = connect_admin(&self.nodes[host].admin_socket()).await?;
             let mut client = RegionClient::new(channel);
-            let answer = client.get_region(GetRegionRequest {}).await?;
+            let answer = client.get_region(GetRegionRequest::default()).await?;
             Ok((!answer.get_ref().impaired).then_some(()))
         })
         .await

@@ -35,7 +35,7 @@ const COVERED: &[(&str, &str)] = &[
     (
         "cluster_call_failing",
         "agent/src/attest/mod.rs agent/src/attest/source.rs agent/src/manager/agent/unknown_servers.rs
-         lib/client/src/attest/http_challenge.rs lib/client/src/missed_roots.rs",
+         lib/client/src/attest/http_challenge.rs lib/client/src/missed_roots.rs lib/client/src/servers/stolen.rs",
     ),
     (
         "data_dir_outdated",

@@ -128,6 +128,7 @@ impl Parent {
         let servers =
             Servers::new(settings.servers, Some(nobody_yet), proxy).map_err(identity::tls)?;
         servers.exclude_cluster(local_cluster().member_of);
+        servers.avoid_stolen_servers(local_cluster().parent_servers);
         let identity = Identity::new(
             servers,
             settings.identity,

@@ -1,0 +1,421 @@
+//! Keeps a client away from a server that its cluster has shut out as stolen.
+//!
+//! A client that has missed `lock -server` still trusts the thief's certificate. So after its start, and after a time
+//! without a server, no new connection is used until the client has asked all servers that it knows for the addresses
+//! of stolen servers. Those calls carry no credential, and their connections close at once.
+//!
+//! One answer is enough to exclude an address. The thief can answer in the same way about the real servers, and can have
+//! added any number of members, so a vote would not help. The client then uses neither side until one is gone.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use chancery_api::chancery::region::v1::region_client::RegionClient;
+use chancery_api::chancery::region::v1::{GetRegionRequest, StolenServers};
+use chancery_base::environment::{Clock as _, SystemClock};
+use futures::StreamExt as _;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::Code;
+
+use super::names::{self, Names};
+use super::{Address, Servers, Shared, dial, lock};
+use crate::tls::Trust;
+use crate::{missed_roots, wire};
+
+/// How long the answers count without a heartbeat. A change to another server takes less.
+const VALID_FOR: Duration = Duration::from_secs(15);
+/// The same if no server can name stolen ones. Those of SPIRE and of older releases send no heartbeats either.
+const VALID_FOR_OLDER_SERVERS: Duration = Duration::from_secs(6 * 3_600);
+/// Time limit for all answers. It is shorter than that of the connection that waits for them.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same after a majority has answered.
+const ANSWER_TIMEOUT_OF_REST: Duration = Duration::from_millis(250);
+/// Time limit for names that are not resolved yet.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_BYTES_MAX: usize = 128 << 10;
+
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error(
+    "another server says that the server at this address was stolen; take the stolen machine off the network, \
+     and out of DNS and load balancers"
+)]
+pub(super) struct StolenServer;
+
+/// What a client knows about stolen servers.
+#[derive(Default)]
+pub(super) struct Thefts {
+    state: Mutex<State>,
+    /// Locked while the servers are asked.
+    asking: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct State {
+    is_enabled: bool,
+    trust: Option<Trust>,
+    /// The last known members, also while calls use only the configured servers.
+    members: Vec<String>,
+    excluded: Excluded,
+    /// The boot time at which the servers must be asked again. It also runs while the machine sleeps.
+    valid_until: Duration,
+}
+
+#[derive(Debug, Default, PartialEq)]
+struct Excluded {
+    /// As `host:port`.
+    names: BTreeSet<String>,
+    /// Also those that other names lead to.
+    addresses: BTreeSet<Address>,
+}
+
+struct Answer {
+    address: Address,
+    /// Its certificate leads to a root that the client trusts.
+    is_verified: bool,
+    /// `None` from SPIRE and from older releases.
+    stolen: Option<StolenServers>,
+}
+
+impl Servers {
+    /// From now on, refuses a server that another one names as stolen. `members` are the stored ones, each as `host:port`.
+    pub fn avoid_stolen_servers(&self, members: Vec<String>) {
+        let mut state = lock(&self.shared.thefts.state);
+        (state.is_enabled, state.members) = (true, members);
+    }
+}
+
+impl Thefts {
+    pub(super) fn set_trust(&self, trust: Option<&Trust>) {
+        lock(&self.state).trust = trust.cloned();
+    }
+
+    /// A member that has left may be stolen, and a new one may have the address of a stolen one.
+    pub(super) fn set_members(&self, members: &[String]) {
+        let mut state = lock(&self.state);
+        if members.is_empty() || members == state.members {
+            return;
+        }
+        let has_left = |known: &String| !members.contains(known);
+        if state.members.iter().any(has_left) || !state.excluded.names.is_empty() {
+            state.valid_until = Duration::ZERO;
+        }
+        state.members = members.to_vec();
+    }
+
+    /// The watched node would have sent the removal of a member, unless there was a gap.
+    pub(super) fn note_heartbeat(&self) {
+        let (mut state, now) = (lock(&self.state), SystemClock.boottime());
+        if now < state.valid_until {
+            state.valid_until = now + VALID_FOR;
+        }
+    }
+
+    fn must_ask(&self) -> bool {
+        let state = lock(&self.state);
+        state.is_enabled && state.valid_until <= SystemClock.boottime()
+    }
+}
+
+impl Shared {
+    /// Call it after the handshake of a new connection, so that nobody is asked while all servers are down.
+    pub(super) async fn refuse_stolen(self: &Arc<Self>, address: &Address) -> io::Result<()> {
+        if self.thefts.must_ask() && !self.is_only_address(address) {
+            let shared = Arc::clone(self);
+            // The task continues if this connection times out, so that the next one finds the answers.
+            let asking = tokio::spawn(async move {
+                let _one_at_a_time = shared.thefts.asking.lock().await;
+                if shared.thefts.must_ask() {
+                    shared.find_stolen().await;
+                }
+            });
+            asking.await.map_err(io::Error::other)?;
+        }
+        match lock(&self.thefts.state).excluded.contains(address) {
+            true => Err(io::Error::other(StolenServer)),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether there is nobody else to ask. A client outside the cluster's network does not reach the members.
+    fn is_only_address(&self, address: &Address) -> bool {
+        let names = self.known_names();
+        let (members, configured) = names.addresses();
+        let is_other = |other: &Address| other != address;
+        let has_no_other_member =
+            members.len() >= names.members.len() && !members.iter().any(is_other);
+        names.configured.len() == 1
+            && configured == BTreeSet::from([address.clone()])
+            && (has_no_other_member || names.is_outside())
+            && !lock(&self.thefts.state).excluded.contains(address)
+    }
+
+    fn known_names(&self) -> Names {
+        let members = lock(&self.thefts.state).members.clone();
+        let mut names = lock(&self.names).clone();
+        names.set_members(members);
+        names
+    }
+
+    async fn find_stolen(self: &Arc<Self>) {
+        let mut deadline = Instant::now() + ANSWER_TIMEOUT;
+        let known_members = lock(&self.thefts.state).members.clone();
+        let mut names = self.known_names();
+        let lookups = names
+            .unresolved()
+            .into_iter()
+            .map(|name| timeout(LOOKUP_TIMEOUT, names::look_up(BTreeSet::from([name]))));
+        for lookup in join_all(lookups).await.into_iter().flatten() {
+            names.set_resolved(lookup.found);
+        }
+        let (members, configured) = names.addresses();
+        let all = &members | &configured;
+        let regular = match members.is_empty() || names.is_outside() {
+            true => configured,
+            false => members,
+        };
+
+        let mut calls = FuturesUnordered::new();
+        for address in &all {
+            calls.push(self.ask_for_stolen(address.clone()));
+        }
+        let mut answers = Vec::new();
+        while let Ok(Some(answer)) = timeout_at(deadline, calls.next()).await {
+            answers.extend(answer);
+            if has_majority(&answers, &regular) {
+                deadline = deadline.min(Instant::now() + ANSWER_TIMEOUT_OF_REST);
+            }
+        }
+
+        let excluded = Excluded::by(&answers, &regular, &all, &names);
+        let are_older = !answers.is_empty() && answers.iter().all(|one| one.stolen.is_none());
+        let mut state = lock(&self.thefts.state);
+        for address in excluded.addresses.difference(&state.excluded.addresses) {
+            tracing::warn!(%address, "{}", StolenServer);
+        }
+        state.excluded = excluded;
+        if known_members.iter().all(|one| state.members.contains(one)) {
+            state.valid_until = SystemClock.boottime()
+                + match are_older {
+                    true => VALID_FOR_OLDER_SERVERS,
+                    false => VALID_FOR,
+                };
+        }
+    }
+
+    /// `None` if the server does not answer.
+    async fn ask_for_stolen(self: &Arc<Self>, address: Address) -> Option<Answer> {
+        let trust = lock(&self.thefts.state).trust.clone();
+        let (config, is_verified) = missed_roots::config_for_any_server(trust).ok()?;
+        let channel = dial::dial_unchecked(&address, config, self);
+        let mut client = RegionClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let request = GetRegionRequest {
+            wants_stolen_servers: true,
+        };
+        let stolen = match client
+            .get_region(wire::request(request, ANSWER_TIMEOUT))
+            .await
+        {
+            Ok(response) => response.into_inner().stolen_servers,
+            Err(status) if status.code() == Code::Unimplemented => None,
+            Err(status) => {
+                tracing::debug!(%address, %status, "cannot ask a server for stolen servers");
+                return None;
+            }
+        };
+        Some(Answer {
+            address,
+            is_verified: is_verified.load(Ordering::Relaxed),
+            stolen,
+        })
+    }
+}
+
+impl Answer {
+    /// `regular` are the addresses that the client usually calls.
+    fn is_of_regular_server(&self, regular: &BTreeSet<Address>) -> bool {
+        self.is_verified && regular.contains(&self.address)
+    }
+}
+
+/// Whether most regular servers have answered. A single one does not count, because it may be the stolen one.
+fn has_majority(answers: &[Answer], regular: &BTreeSet<Address>) -> bool {
+    let is_regular = |answer: &&Answer| answer.is_of_regular_server(regular);
+    let count = answers.iter().filter(is_regular).count();
+    count >= 2 && 2 * count > regular.len()
+}
+
+impl Excluded {
+    /// The answers of regular servers always count. A real server may also have a new address, or no certificate that
+    /// the client can verify. Such answers count only without a majority, or a server that was removed long ago could
+    /// keep the client from the members.
+    fn by(
+        answers: &[Answer],
+        regular: &BTreeSet<Address>,
+        all: &BTreeSet<Address>,
+        names: &Names,
+    ) -> Self {
+        let is_decided = has_majority(answers, regular);
+        let mut excluded = Self::default();
+        for answer in answers {
+            let Some(said) = &answer.stolen else {
+                continue;
+            };
+            if is_decided && !answer.is_of_regular_server(regular) {
+                continue;
+            }
+            // The thief may have given the stolen server the address of a load balancer.
+            let mut stolen = said.addresses.clone();
+            stolen.retain(|name| !answer.address.has_name(name));
+            let sockets = names.sockets_only_of(&stolen);
+            let calls_itself_so = |address: &Address| {
+                let of_address = answers.iter().filter(|other| other.address == *address);
+                let mut own = of_address.filter_map(|other| other.stolen.as_ref());
+                own.any(|own| stolen.contains(&own.own_address))
+            };
+            let is_stolen = |address: &&Address| {
+                stolen.iter().any(|name| address.has_name(name))
+                    || address.socket.is_some_and(|one| sockets.contains(&one))
+                    || calls_itself_so(address)
+            };
+            let others = all.iter().filter(|other| **other != answer.address);
+            excluded.addresses.extend(others.filter(is_stolen).cloned());
+            excluded.names.extend(stolen);
+        }
+        excluded
+    }
+
+    fn contains(&self, address: &Address) -> bool {
+        self.addresses.contains(address) || self.names.iter().any(|name| address.has_name(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn name(node: u8) -> String {
+        format!("10.0.0.{node}:1")
+    }
+
+    fn address(node: u8) -> Address {
+        std::net::SocketAddr::from(([10, 0, 0, node], 1)).into()
+    }
+
+    fn answer(node: u8, is_verified: bool, stolen: &[u8]) -> Answer {
+        Answer {
+            address: address(node),
+            is_verified,
+            stolen: Some(StolenServers {
+                addresses: stolen.iter().copied().map(name).collect(),
+                own_address: name(node),
+            }),
+        }
+    }
+
+    fn decide(names: &Names, answers: &[Answer]) -> Excluded {
+        let (members, configured) = names.addresses();
+        Excluded::by(answers, &members, &(&members | &configured), names)
+    }
+
+    /// Which of the configured nodes 1 to 5 a client with these members excludes.
+    fn excluded(members: &[u8], answers: &[Answer]) -> Vec<u8> {
+        let mut names = Names::new((1..=5).map(name).collect(), Arc::default());
+        names.set_members(members.iter().copied().map(name).collect());
+        let excluded = decide(&names, answers);
+        (1..=5)
+            .filter(|node| excluded.contains(&address(*node)))
+            .collect()
+    }
+
+    #[test]
+    fn one_real_server_excludes_the_stolen_one_even_without_a_known_root() {
+        for (real, is_verified) in [(1, true), (1, false), (4, false)] {
+            let answers = [answer(real, is_verified, &[3]), answer(3, true, &[])];
+            assert_eq!(excluded(&[1, 2, 3], &answers), [3]);
+            assert_eq!(excluded(&[3], &answers), [3]);
+        }
+    }
+
+    #[test]
+    fn thief_with_most_members_excludes_the_real_one_but_is_excluded_too() {
+        let answers = [
+            answer(1, true, &[2, 3]),
+            answer(2, true, &[1]),
+            answer(3, true, &[1]),
+        ];
+        assert_eq!(excluded(&[1, 2, 3], &answers), [1, 2, 3]);
+    }
+
+    #[test]
+    fn former_member_or_stranger_cannot_exclude_a_majority() {
+        for (members, is_verified) in [(&[1, 2][..], true), (&[1, 2, 3][..], false)] {
+            let answers = [
+                answer(1, true, &[3]),
+                answer(2, true, &[3]),
+                answer(3, is_verified, &[1, 2]),
+            ];
+            assert_eq!(excluded(members, &answers), [3]);
+        }
+    }
+
+    #[test]
+    fn load_balancer_does_not_exclude_itself() {
+        assert!(excluded(&[1, 2], &[answer(5, true, &[5])]).is_empty());
+    }
+
+    #[test]
+    fn stolen_server_is_found_under_the_name_of_the_cluster() {
+        let socket = |node| address(node).socket.expect("is an IP address");
+        let alias = |node| Address::resolved("all.example", socket(node));
+        let mut names = Names::new(vec!["all.example:1".into()], Arc::default());
+        names.set_resolved(vec![("all.example:1".into(), [1, 2, 3].map(socket).into())]);
+        let says = |node, own: &str, stolen: &[&str]| Answer {
+            address: alias(node),
+            is_verified: true,
+            stolen: Some(StolenServers {
+                addresses: stolen.iter().map(|name| (*name).to_owned()).collect(),
+                own_address: own.to_owned(),
+            }),
+        };
+        let answers = [
+            says(1, "a.example:1", &["10.0.0.2:1", "c.example:1"]),
+            says(3, "c.example:1", &[]),
+        ];
+        let expected = BTreeSet::from([alias(2), alias(3)]);
+        assert_eq!(decide(&names, &answers).addresses, expected);
+    }
+
+    #[test]
+    fn must_ask_after_a_gap_or_a_removal_but_not_after_heartbeats_or_a_join() {
+        let thefts = Thefts::default();
+        lock(&thefts.state).is_enabled = true;
+        thefts.set_members(&[name(1), name(2)]);
+        thefts.note_heartbeat();
+        assert!(thefts.must_ask());
+
+        lock(&thefts.state).valid_until = SystemClock.boottime() + VALID_FOR;
+        thefts.note_heartbeat();
+        thefts.set_members(&[name(1), name(2), name(3)]);
+        assert!(!thefts.must_ask());
+        thefts.set_members(&[name(1), name(3)]);
+        assert!(thefts.must_ask());
+    }
+
+    proptest! {
+        #[test]
+        fn nothing_that_the_thief_says_admits_a_stolen_server(
+            added in prop::collection::vec((3..=5_u8, any::<bool>(), prop::collection::vec(1..=5_u8, 0..5)), 0..4),
+        ) {
+            let mut answers = vec![answer(1, true, &[3, 4, 5])];
+            answers.extend(added.iter().map(|(node, is_verified, says)| answer(*node, *is_verified, says)));
+            prop_assert!(excluded(&[1, 2, 3, 4, 5], &answers).ends_with(&[3, 4, 5]));
+        }
+    }
+}

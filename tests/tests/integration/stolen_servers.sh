@@ -1,0 +1,117 @@
+# shellcheck shell=bash
+# The scenarios of stolen_servers.rs.
+# shellcheck disable=SC2119 # The flags of first are optional.
+set -u
+# shellcheck source=tests/tests/integration/scenario.sh
+. "$(dirname "$0")/scenario.sh"
+
+api() { echo "127.0.0.1:$((PORT + 3 * $1))"; }
+knows() { grep -q "$(api "$2")" "$1/chancery-agent.data/agent.json"; }
+is_served_by_real_cluster() {
+    eventually is_signed_for "$1"
+    eventually has_real_svid "$1"
+    refuses_server "$1" 3
+}
+has_real_svid() {
+    chancery-agent api fetch x509 -socketPath "$1/public/api.sock" -write "$1" &&
+        openssl verify -CAfile <(at 1 bundle show) -untrusted "$1/svid.0.pem" "$1/svid.0.pem"
+}
+refuses_server() { grep -q "was stolen.*$(api "$2")" "$1.log"; }
+
+# The thief recovers a cluster from a copy of node 3, and runs it at that node's address.
+missed_lock() {
+    first
+    two_more
+    for name in early late later; do
+        host 1 "$name" ''
+        eventually knows "$name" 3
+        stop "$name"
+    done
+    stop 3
+    at 1 lock -server 3 -reason test -force -wait 1s
+    refuses 'still runs with a quorum' chancery cluster recover -config 3/chancery.toml -yes
+    chancery cluster recover -config 3/chancery.toml -yes -stolenCluster "$(grep -oP -- '-stolenCluster \K[0-9a-f-]+' out)"
+    start 3
+
+    run_agent early
+    is_served_by_real_cluster early
+
+    # One real server is enough to refuse the thief, also without a quorum.
+    stop 2
+    run_agent late
+    eventually refuses_server late 3
+    start 2
+    is_served_by_real_cluster late
+
+    # The thief says the same of the real servers, so the host waits until one side is gone.
+    for n in 1 2; do eventually locks_in_recovered_cluster "$n"; done
+    run_agent later
+    for n in 1 2 3; do eventually refuses_server later "$n"; done
+    stop 3
+    is_served_by_real_cluster later
+}
+# The command may fail afterwards, because its rotation has not ended.
+locks_in_recovered_cluster() { { at 3 lock -server "$1" -reason test -wait 0s 2>&1 || true; } | grep -E "(Removed node|Node) $1"; }
+
+# Node 4 joins through node 3, which is then stolen.
+held_back() {
+    first
+    two_more
+    at 3 invite server | set_up 4 join
+    start 4
+    at 4 invite admin planted | as planted login -invitation
+    at 1 invite admin alice | as alice login -invitation
+    local confirm=(lock -server 3 -reason test -confirmServer 4 -wait 0s)
+
+    # Alice happens to call the thief's server. That does not confirm it.
+    refuses '-confirmServer 4' as alice lock -server 3 -server "$(api 4)" -reason test -confirmServer 2
+    refuses 'sign in again|has ended' as planted "${confirm[@]}"
+    eventually lacks '^3 ' at 1 cluster members
+    refuses 'changes nothing.*as root on node 1 or 2' at 4 invite admin mallory
+    refuses 'changes nothing' at 4 entry create -parentID "$S/host" -spiffeID "$S/mallory" -selector unix:uid:0 -admin
+    refuses 'changes nothing' at 4 lock -server 1 -reason test
+    refuses 'changes nothing' at 4 cluster remove 1
+
+    # Mallory stands for any administrator that the thief has made, for example with a role or an entry.
+    at 1 invite admin mallory | as mallory login -invitation
+    refuses 'may not confirm' as mallory "${confirm[@]}"
+    refuses 'may not confirm' as mallory rotate -compromised -confirmServer 4 -wait 0s
+    refuses 'may not confirm' as mallory lock -server 1 -reason test
+    refuses 'may not confirm' as mallory cluster remove 1
+    refuses 'may not confirm' as mallory invite server
+    as mallory entry create -parentID "$S/host" -spiffeID "$S/web" -selector unix:uid:0
+    refuses '-confirmServer 4' at 1 lock -server 3 -reason test
+
+    as alice lock -server 3 -reason test -confirmServer 4 -force -wait 1s
+    at 4 invite admin later >/dev/null
+    eventually verifies 4 after
+}
+
+# Both other servers of a department have joined through the stolen one. They share an HSM, so the rotation has not begun
+# when the parent confirms the second one.
+department() {
+    echo 'a PIN for tests' >pin
+    mkdir tokens
+    echo "directories.tokendir = $PWD/tokens" >hsm.conf
+    export SOFTHSM2_CONF="$PWD/hsm.conf"
+    softhsm2-util --init-token --free --label ca --pin "$(cat pin)" --so-pin "$(cat pin)"
+    local hsm=(-hsm "pkcs11:token=ca?module-path=$MODULE" -pinFile pin)
+    local lock=(at 1 lock -server lab/1 -reason test -wait 0s) rotate=(rotate -compromised -pinChanged -confirmServer 2 -confirmServer 3 -force -wait 1s)
+    first
+    at 1 invite department lab -isolated | set_up 2 join "${hsm[@]}"
+    start 2
+    at 2 invite server -count 2 >servers
+    for n in 3 4; do set_up "$n" join "${hsm[@]}" <servers; start "$n"; done
+    eventually has_voters 2
+    for n in 2 3; do eventually prints "node $n" "${lock[@]}" -dryRun; done
+
+    refuses confirmServer "${lock[@]}" -confirmServer 2
+    eventually lacks '^1 ' at 3 cluster members
+    refuses 'as root on node 2' at 4 "${rotate[@]}"
+
+    refuses 'own cluster still trusts' "${lock[@]}" -confirmServer 3
+    eventually at 4 invite admin alice
+    prints 'x509: done' at 4 "${rotate[@]}"
+}
+
+"$1"
