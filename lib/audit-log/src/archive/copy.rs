@@ -8,7 +8,7 @@ use chancery_base::replace_file;
 
 use crate::bundle::frames;
 use crate::layout::{SegmentDir, if_found};
-use crate::merkle::{Tree, WIDTH, leaf_hash};
+use crate::merkle::{Tile, Tree, WIDTH, leaf_hash};
 use crate::write::files::Unsynced;
 use crate::{Checkpoint, PublicKey};
 
@@ -20,6 +20,14 @@ pub(super) struct SegmentCopy {
     pub(super) tree: Tree,
     /// Those of them after the last full bundle.
     bundle: Vec<u8>,
+}
+
+/// A verified checkpoint of a copy, with the hashes that were computed to verify it.
+pub(super) struct Verified {
+    checkpoint: Checkpoint,
+    tree: Tree,
+    /// The full tiles that the copy lacks.
+    tiles: Vec<Tile>,
 }
 
 impl SegmentCopy {
@@ -59,29 +67,36 @@ impl SegmentCopy {
             .ok_or_else(damaged)
     }
 
-    /// Whether the segment's key has signed this copy together with the first of these events.
-    pub(super) fn is_extended(&self, events: &[u8], checkpoint: &Checkpoint) -> bool {
-        let mut tree = self.tree.clone();
+    /// `None` unless the segment's key has signed this copy together with the first of these events.
+    pub(super) fn verify(&self, events: &[u8], checkpoint: Checkpoint) -> Option<Verified> {
+        let (mut tree, mut tiles) = (self.tree.clone(), Vec::new());
         for (event, _) in lines(events).zip(self.tree.size()..checkpoint.size) {
-            tree.push(leaf_hash(event));
+            tiles.extend(tree.push(leaf_hash(event)));
         }
-        (tree.size(), tree.root()) == (checkpoint.size, checkpoint.root)
-            && checkpoint.is_signed_by(&self.key)
+        let is_signed = (tree.size(), tree.root()) == (checkpoint.size, checkpoint.root)
+            && checkpoint.is_signed_by(&self.key);
+        is_signed.then_some(Verified {
+            checkpoint,
+            tree,
+            tiles,
+        })
     }
 
-    /// Writes events up to the index `size`, and the checkpoint last.
+    /// Writes events up to the index `size`, and the checkpoint last. `verified` must be from the same events.
     pub(super) fn extend(
         &mut self,
         events: &[u8],
-        checkpoint: Option<&Checkpoint>,
+        verified: Option<&Verified>,
         size: u64,
     ) -> io::Result<()> {
         let (dir, outdated) = (self.dir.clone(), self.partial_files());
         let (mut files, mut events) = (Unsynced::new(&dir), lines(events));
-        for (_, event) in
-            (self.tree.size()..checkpoint.map_or(0, |signed| signed.size)).zip(&mut events)
-        {
-            self.push(event, Some(&mut files))?;
+        if let Some(Verified { tree, tiles, .. }) = verified {
+            for (index, event) in (self.tree.size()..tree.size()).zip(&mut events) {
+                self.add_to_bundle(index, event, Some(&mut files))?;
+            }
+            self.write_tiles(tiles, &mut files)?;
+            self.tree.clone_from(tree);
         }
         let current = self.partial_files();
         for (path, bytes) in current.iter().filter(|file| !outdated.contains(file)) {
@@ -99,7 +114,7 @@ impl SegmentCopy {
             files.write(dir.bundle_path(size / WIDTH, WIDTH), &unsigned.bundle)?;
         }
         files.sync()?;
-        if let Some(checkpoint) = checkpoint {
+        if let Some(Verified { checkpoint, .. }) = verified {
             replace_file(&dir.checkpoint_path(), checkpoint.to_string().as_bytes())?;
         }
         for (path, _) in outdated.iter().filter(|file| !current.contains(file)) {
@@ -111,23 +126,36 @@ impl SegmentCopy {
     }
 
     /// Adds an event, and writes the bundle and the tiles that it completes.
-    fn push(&mut self, event: &[u8], files: Option<&mut Unsynced<'_>>) -> io::Result<()> {
+    fn push(&mut self, event: &[u8], mut files: Option<&mut Unsynced<'_>>) -> io::Result<()> {
+        self.add_to_bundle(self.tree.size(), event, files.as_deref_mut())?;
+        let tiles = self.tree.push(leaf_hash(event));
+        files.map_or(Ok(()), |files| self.write_tiles(&tiles, files))
+    }
+
+    /// Adds the event with this index to the bundle, and writes the bundle if it is full.
+    fn add_to_bundle(
+        &mut self,
+        index: u64,
+        event: &[u8],
+        files: Option<&mut Unsynced<'_>>,
+    ) -> io::Result<()> {
         let length =
             u16::try_from(event.len()).map_err(|_| io::Error::other("an event is too long"))?;
         self.bundle.extend(length.to_be_bytes());
         self.bundle.extend(event);
-        let tiles = self.tree.push(leaf_hash(event));
-        let Some(lowest) = tiles.first() else {
-            return Ok(());
-        };
-        if let Some(files) = files {
-            files.write(self.dir.bundle_path(lowest.number, WIDTH), &self.bundle)?;
-            for tile in &tiles {
-                files.write(self.dir.tile_path(tile), tile.hashes.as_flattened())?;
+        if (index + 1).is_multiple_of(WIDTH) {
+            if let Some(files) = files {
+                files.write(self.dir.bundle_path(index / WIDTH, WIDTH), &self.bundle)?;
             }
+            self.bundle.clear();
         }
-        self.bundle.clear();
         Ok(())
+    }
+
+    fn write_tiles(&self, tiles: &[Tile], files: &mut Unsynced<'_>) -> io::Result<()> {
+        tiles
+            .iter()
+            .try_for_each(|tile| files.write(self.dir.tile_path(tile), tile.hashes.as_flattened()))
     }
 
     fn partial_files(&self) -> Vec<(PathBuf, Vec<u8>)> {

@@ -40,6 +40,11 @@ pub struct Piece {
     pub is_newest: bool,
 }
 
+/// The number of events in the data of a piece.
+pub fn count_events(data: &[u8]) -> u64 {
+    memchr::memchr_iter(b'\n', data).count() as u64
+}
+
 /// The next piece of a log in an audit directory; `None` at the end.
 ///
 /// # Errors
@@ -93,6 +98,10 @@ fn add_events(dir: &SegmentDir, piece: &mut Piece) -> io::Result<()> {
     }
     if piece.at.index >= piece.size {
         return Ok(());
+    }
+    if piece.size - piece.at.index > WIDTH {
+        // Growing would copy the data several times. The last event may end after the limit.
+        piece.data.reserve(PIECE_BYTES + usize::from(u16::MAX));
     }
     let (mut index, mut bundle) = (piece.at.index, Vec::new());
     for number in index / WIDTH..piece.size.div_ceil(WIDTH) {

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use super::FOLDER;
-use crate::archive::{Archive, Copied, Piece, Wanted, parts};
+use crate::archive::{Archive, Copied, Piece, Wanted, count_events, parts};
 use crate::{LogName, Writer};
 
 /// An update ends after the segment in which it has copied this much, so that the other logs get their turn.
@@ -70,7 +70,7 @@ impl Copies {
             let Some(piece) = fetch(wanted)? else {
                 return Ok(None);
             };
-            let events = memchr::memchr_iter(b'\n', &piece.data).count() as u64;
+            let events = count_events(&piece.data);
             received += piece.data.len() as u64 + events * EVENT_OVERHEAD;
             if piece.at.index == 0 {
                 received += SEGMENT_OVERHEAD;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::audit::v1 as api;
 use chancery_audit_log::LogName;
+use chancery_audit_log::archive::count_events;
 use chancery_audit_log::read::Position;
 use chancery_audit_log::write::Log;
 use chancery_base::environment::Stopwatch;
@@ -37,7 +38,7 @@ impl Progress {
         {
             return;
         }
-        let events = piece.data.iter().filter(|byte| **byte == b'\n').count() as u64;
+        let events = count_events(&piece.data);
         let start = piece.at.clone().or_else(|| request.from.clone());
         let end = start.and_then(|at| position(at).ok()).map(|at| Position {
             index: at.index + events,
