@@ -172,22 +172,19 @@ impl LogFile {
     }
 
     fn write_after_deferred(&self, mut state: MutexGuard<'_, State>, lines: &[u8]) {
-        let mut deferred = std::mem::take(&mut state.deferred);
-        let mut rest = lines;
-        if !deferred.is_empty() {
-            deferred.extend_from_slice(lines);
-            rest = &deferred;
-        }
+        let mut rest = std::mem::take(&mut state.deferred);
+        rest.extend_from_slice(lines);
         let is_regular = state.output.is_regular;
         if !is_regular && state.backlog.is_none() {
-            let written = state.output.write_within(rest, WRITE_LIMIT);
-            rest = &rest[state.note(rest, written)..];
+            let written = state.output.write_within(&rest, WRITE_LIMIT);
+            let done = state.note(&rest, written);
+            rest.drain(..done);
         }
         if rest.is_empty() {
             return;
         }
         if let Err(error) = self.start_thread(&mut state) {
-            state.note(rest, Err(error));
+            state.note(&rest, Err(error));
             return;
         }
         if state.backlog.is_none() {
@@ -283,7 +280,7 @@ impl LogFile {
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         let deferred = std::mem::take(&mut state.deferred);
         if !deferred.is_empty() {
-            state.add_to_backlog(&deferred);
+            state.add_to_backlog(deferred);
         }
         // Another thread may have written the deferred lines to a pipe.
         let Some(backlog) = &state.backlog else {
@@ -291,7 +288,9 @@ impl LogFile {
         };
         let is_regular = state.output.is_regular;
         let size = if is_regular { usize::MAX } else { PIECE_BYTES };
-        let piece: Vec<u8> = backlog.bytes.iter().take(size).copied().collect();
+        let (front, back) = backlog.bytes.as_slices();
+        let front = &front[..front.len().min(size)];
+        let piece = [front, &back[..back.len().min(size - front.len())]].concat();
         let output = Arc::clone(&state.output);
         let began = Stopwatch::start();
         drop(state);
@@ -342,20 +341,23 @@ impl State {
     }
 
     /// `None` if the lines do not fit, and are lost.
-    fn add_to_backlog(&mut self, lines: &[u8]) -> Option<&Backlog> {
+    fn add_to_backlog(&mut self, lines: Vec<u8>) -> Option<&Backlog> {
         let waiting = self
             .backlog
             .as_ref()
             .map_or(0, |backlog| backlog.bytes.len());
         if waiting + lines.len() > BACKLOG_BYTES_MAX {
-            self.lose(lines);
+            self.lose(&lines);
             return None;
         }
         let backlog = self.backlog.get_or_insert_with(|| Backlog {
             bytes: VecDeque::new(),
             age: Stopwatch::start(),
         });
-        backlog.bytes.extend(lines);
+        match backlog.bytes.is_empty() {
+            true => backlog.bytes = lines.into(),
+            false => backlog.bytes.extend(&lines),
+        }
         Some(backlog)
     }
 
