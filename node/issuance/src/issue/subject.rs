@@ -8,7 +8,6 @@
 //! text are refused.
 
 use std::fmt;
-use std::sync::LazyLock;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use chancery_identity::id::SpiffeId;
@@ -23,6 +22,8 @@ use super::error::IssueError;
 const VALUE_BYTES_MAX: usize = 1024;
 /// Most values of a subject.
 const VALUES_MAX: usize = 64;
+/// Enough for most encoded subjects.
+const USUAL_BYTES: usize = 256;
 /// The attribute `UID` (RFC 4519 §2.39), as text and encoded. OpenSSL and Java print its name, and no verifier takes
 /// it for a host name.
 pub(crate) const USER_ID: &str = "0.9.2342.19200300.100.1.1";
@@ -243,41 +244,33 @@ impl Subject {
     /// # Errors
     /// [`IssueError::Subject`] for values that do not fit their type.
     pub fn to_name_der(&self) -> Result<Vec<u8>, IssueError> {
-        // Cached, because nearly every certificate has it.
-        static OF_SVIDS: LazyLock<(Subject, Result<Vec<u8>, IssueError>)> = LazyLock::new(|| {
-            let subject = Subject::of_svids();
-            let der = subject.encoded();
-            (subject, der)
-        });
-        match &*OF_SVIDS {
-            (subject, Ok(der)) if subject == self => Ok(der.clone()),
-            _ => self.encoded(),
-        }
+        self.check()?;
+        let mut der = Vec::with_capacity(USUAL_BYTES);
+        write_value(&mut der, SEQUENCE, |der| self.write_sets(der));
+        Ok(der)
     }
 
-    fn encoded(&self) -> Result<Vec<u8>, IssueError> {
-        self.check()?;
-        let mut sets = Vec::new();
+    fn write_sets(&self, der: &mut Vec<u8>) {
+        let is_replaced = |oid: &[u8]| self.extra_names.iter().any(|(id, _)| id.as_bytes() == oid);
         for (Kind(kind, _), values) in self.attributes() {
             let oid = [0x55, 0x04, kind];
-            let is_replaced = self.extra_names.iter().any(|(id, _)| id.as_bytes() == oid);
-            if !values.is_empty() && !is_replaced {
+            if !values.is_empty() && !is_replaced(&oid) {
                 let size = if self.separates_values {
                     1
                 } else {
                     values.len()
                 };
-                sets.extend(values.chunks(size).map(|set| attribute_set(&oid, set)));
+                for set in values.chunks(size) {
+                    write_set(der, &oid, set);
+                }
             }
         }
-        let mut extra_ids = self.extra_names.iter().map(|(id, _)| id.as_bytes());
-        if self.user_id.is_some() && extra_ids.all(|id| id != USER_ID_OID) {
-            sets.push(attribute_set(&USER_ID_OID, self.user_id.as_slice()));
+        if self.user_id.is_some() && !is_replaced(&USER_ID_OID) {
+            write_set(der, &USER_ID_OID, self.user_id.as_slice());
         }
         for (id, value) in &self.extra_names {
-            sets.push(attribute_set(id.as_bytes(), std::slice::from_ref(value)));
+            write_set(der, id.as_bytes(), std::slice::from_ref(value));
         }
-        Ok(tlv(SEQUENCE, &sets.concat()))
     }
 }
 
@@ -307,21 +300,24 @@ impl fmt::Display for Subject {
     }
 }
 
-/// A RelativeDistinguishedName with values of one type.
-fn attribute_set(oid: &[u8], values: &[String]) -> Vec<u8> {
-    let one = |value: &String| {
-        let tag = if is_printable(value) {
-            PRINTABLE_STRING
-        } else {
-            UTF8_STRING
-        };
-        let parts = [tlv(OID, oid), tlv(tag, value.as_bytes())];
-        tlv(SEQUENCE, &parts.concat())
+/// Appends a RelativeDistinguishedName with values of one type.
+fn write_set(der: &mut Vec<u8>, oid: &[u8], values: &[String]) {
+    let tag_of = |value: &str| match is_printable(value) {
+        true => PRINTABLE_STRING,
+        false => UTF8_STRING,
     };
-    let mut set: Vec<Vec<u8>> = values.iter().map(one).collect();
-    // X.690 §11.6: the components of a SET OF in ascending order.
-    set.sort();
-    tlv(SET, &set.concat())
+    // X.690 §11.6: the components of a SET OF in ascending order. Their encodings differ first in
+    // the length, then in the tag of the value.
+    let mut sorted = Vec::from_iter(values.iter().map(|v| (v.len(), tag_of(v), v.as_bytes())));
+    sorted.sort_unstable();
+    write_value(der, SET, |der| {
+        for (_, tag, value) in sorted {
+            write_value(der, SEQUENCE, |der| {
+                write_value(der, OID, |der| der.extend_from_slice(oid));
+                write_value(der, tag, |der| der.extend_from_slice(value));
+            });
+        }
+    });
 }
 
 /// X.680 §41.4.
@@ -330,25 +326,67 @@ fn is_printable(text: &str) -> bool {
         .all(|b| b.is_ascii_alphanumeric() || b" '()+,-./:=?".contains(&b))
 }
 
-/// One DER value. A subject's size is limited, so three bytes of length are enough.
-fn tlv(tag: u8, contents: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(contents.len()).expect("the values of a subject are bounded");
-    let [_, second, third, fourth] = length.to_be_bytes();
-    let mut der = vec![tag];
-    match length {
-        0..0x80 => der.push(fourth),
-        0x80..0x100 => der.extend([0x81, fourth]),
-        0x100..0x1_0000 => der.extend([0x82, third, fourth]),
-        _ => der.extend([0x83, second, third, fourth]),
+/// Appends one DER value, with the contents that `write` appends.
+fn write_value(der: &mut Vec<u8>, tag: u8, write: impl FnOnce(&mut Vec<u8>)) {
+    der.extend([tag, 0]);
+    let start = der.len();
+    write(der);
+    let length = der.len() - start;
+    if length < 0x80 {
+        der[start - 1] = length as u8;
+    } else {
+        let octets = length.to_be_bytes();
+        let octets = &octets[length.leading_zeros() as usize / 8..];
+        der[start - 1] = 0x80 | octets.len() as u8;
+        der.splice(start..start, octets.iter().copied());
     }
-    der.extend_from_slice(contents);
-    der
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    fn tlv(tag: u8, contents: &[u8]) -> Vec<u8> {
+        let mut der = Vec::new();
+        write_value(&mut der, tag, |der| der.extend_from_slice(contents));
+        der
+    }
+
+    #[test]
+    fn write_value_uses_the_shortest_length() {
+        for (length, header) in [
+            (0, "0600"),
+            (0x7f, "067f"),
+            (0x80, "068180"),
+            (0xff, "0681ff"),
+            (0x100, "06820100"),
+            (0x1_0000, "0683010000"),
+        ] {
+            let contents = vec![7; length];
+            let expected = [hex::decode(header).unwrap(), contents.clone()].concat();
+            assert!(tlv(OID, &contents) == expected, "{length}");
+        }
+    }
+
+    #[test]
+    fn write_set_orders_values_by_their_encoding() {
+        let mut values = Vec::from(["b", "aa", "a", "ü", "z_", "zz"].map(String::from));
+        values.extend([300, 120, 121, 128, 256].map(|length| "a".repeat(length)));
+        let oid = [0x55, 4, 10];
+        let mut encoded = Vec::from_iter(values.iter().map(|value| {
+            let tag = match is_printable(value) {
+                true => PRINTABLE_STRING,
+                false => UTF8_STRING,
+            };
+            let parts = [tlv(OID, &oid), tlv(tag, value.as_bytes())];
+            tlv(SEQUENCE, &parts.concat())
+        }));
+        encoded.sort();
+        let mut der = Vec::new();
+        write_set(&mut der, &oid, &values);
+        assert_eq!(der, tlv(SET, &encoded.concat()));
+    }
 
     fn full() -> Subject {
         let list = |values: &[&str]| values.iter().map(|v| (*v).to_owned()).collect();
