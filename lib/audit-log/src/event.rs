@@ -20,12 +20,19 @@ pub(crate) const END: &[u8] = b"}\n";
 /// Identifies a certificate (its DER) or a token without revealing it: the first 16 bytes of its
 /// SHA-256, in hex.
 pub fn fingerprint(bytes: &[u8]) -> String {
-    hex::encode(&sha256(&[bytes])[..16])
+    to_hex(&sha256(&[bytes])[..16])
 }
 
 /// What events have in place of a join token, from the token's SHA-256.
 pub fn join_token_name(sha256: &[u8]) -> String {
-    format!("sha256-{}", hex::encode(sha256.get(..8).unwrap_or(sha256)))
+    ["sha256-", &to_hex(sha256.get(..8).unwrap_or(sha256))].concat()
+}
+
+/// `hex::encode` takes several times as long, because it adds one character at a time.
+fn to_hex(bytes: &[u8]) -> String {
+    let mut digits = vec![0; 2 * bytes.len()];
+    hex::encode_to_slice(bytes, &mut digits).expect("there are two digits for each byte");
+    String::from_utf8(digits).expect("digits are ASCII")
 }
 
 /// Events that are to be appended together. They get their time and index then.
@@ -37,6 +44,14 @@ pub struct Events {
 }
 
 impl Events {
+    /// No events yet, with memory for `count` events of this many bytes each.
+    pub fn with_capacity(count: usize, bytes_each: usize) -> Self {
+        Self {
+            bytes: Vec::with_capacity(count * bytes_each),
+            ends: Vec::with_capacity(count),
+        }
+    }
+
     /// Adds an event. It is complete when the result is dropped.
     pub fn add(&mut self, name: &str) -> Event<'_> {
         let start = self.bytes.len();

@@ -13,7 +13,7 @@ const JOIN_TOKEN_PATH: &str = "/join_token/";
 /// Redacts every string of a value.
 pub fn value(value: &mut Value) {
     match value {
-        Value::String(string) => *string = text(string),
+        Value::String(string) => *string = owned(std::mem::take(string)),
         Value::Array(items) => items.iter_mut().for_each(self::value),
         Value::Object(fields) => fields.values_mut().for_each(self::value),
         _ => {}
@@ -22,10 +22,14 @@ pub fn value(value: &mut Value) {
 
 /// The text without join tokens, and without the credentials in URLs.
 pub fn text(text: &str) -> String {
-    // Most texts have nothing to redact.
+    owned(text.to_owned())
+}
+
+/// As [`text`], without a copy if there is nothing to redact.
+pub fn owned(text: String) -> String {
     let text = match text.contains(JOIN_TOKEN_PATH) {
-        true => without_join_tokens(text),
-        false => text.to_owned(),
+        true => without_join_tokens(&text),
+        false => text,
     };
     match memchr::memchr2(b'@', b'?', text.as_bytes()) {
         Some(_) => without_credentials(&text),
@@ -40,7 +44,8 @@ pub fn join_token(token: &str) -> String {
 
 fn without_join_tokens(text: &str) -> String {
     let mut parts = text.split(JOIN_TOKEN_PATH);
-    let mut redacted = parts.next().unwrap_or_default().to_owned();
+    let mut redacted = String::with_capacity(text.len());
+    redacted.extend(parts.next());
     for part in parts {
         let is_other = |c: char| !c.is_ascii_alphanumeric() && !"-._".contains(c);
         let (token, rest) = part.split_at(part.find(is_other).unwrap_or(part.len()));

@@ -51,12 +51,38 @@ impl Timestamp {
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = OffsetDateTime::from_unix_timestamp(self.seconds()).map_err(|_| fmt::Error)?;
-        let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
-        let (hour, minute, second) = at.to_hms();
-        let micros = self.0 % 1_000_000;
-        write!(
-            f,
-            "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z"
-        )
+        let mut text = *b"0000-00-00T00:00:00.000000Z";
+        // Each write of events has a time, and `write!` takes several times as long.
+        for (digits, mut number) in [
+            (0..4, i64::from(at.year())),
+            (5..7, i64::from(u8::from(at.month()))),
+            (8..10, i64::from(at.day())),
+            (11..13, i64::from(at.hour())),
+            (14..16, i64::from(at.minute())),
+            (17..19, i64::from(at.second())),
+            (20..26, self.0 % 1_000_000),
+        ] {
+            for digit in text[digits].iter_mut().rev() {
+                *digit += (number % 10) as u8;
+                number /= 10;
+            }
+        }
+        f.write_str(str::from_utf8(&text).map_err(|_| fmt::Error)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn display_pads_every_number_to_its_width() {
+        for text in [
+            "1970-01-01T00:00:00.000000Z",
+            "2026-02-03T04:05:06.000078Z",
+            "9999-12-31T23:59:59.999999Z",
+        ] {
+            assert_eq!(Timestamp::parse(text).unwrap().to_string(), text);
+        }
     }
 }

@@ -147,15 +147,16 @@ impl Describer {
     }
 
     fn id(&self, path: &str) -> String {
-        format!("{}{path}", self.root)
+        [self.root.as_str(), path].concat()
     }
 
     fn entry(&self, entry: Entry) -> (String, EntryValue) {
         let redacted = |texts: &[String]| texts.iter().map(|text| redact::text(text)).collect();
+        let selectors = selectors(&entry.selectors).into_iter();
         let value = EntryValue {
-            spiffe_id: redact::text(&self.id(&entry.spiffe_path)),
-            parent_id: redact::text(&self.id(&entry.parent_path)),
-            selectors: redacted(&selectors(&entry.selectors)),
+            spiffe_id: redact::owned(self.id(&entry.spiffe_path)),
+            parent_id: redact::owned(self.id(&entry.parent_path)),
+            selectors: selectors.map(redact::owned).collect(),
             admin: entry.admin,
             downstream: entry.downstream,
             dns_names: redacted(&entry.dns_names),
@@ -317,7 +318,7 @@ fn in_department(mut value: Value, department: &str) -> Value {
 }
 
 fn selectors(selectors: &[Selector]) -> Vec<String> {
-    let text = |selector: &Selector| format!("{}:{}", selector.kind, selector.value);
+    let text = |selector: &Selector| [&*selector.kind, ":", &*selector.value].concat();
     selectors.iter().map(text).collect()
 }
 

@@ -9,6 +9,9 @@ use serde_json::value::RawValue;
 
 use super::describe::{Described, Describer};
 
+/// Enough for the usual event of a new entry or agent.
+const EVENT_BYTES: usize = 1_024;
+
 /// The events of some records.
 #[derive(Default)]
 pub(super) struct Rendered {
@@ -36,7 +39,11 @@ impl Renderer {
     }
 
     pub(super) fn render(&mut self, records: &[Record]) -> Rendered {
-        let mut rendered = Rendered::default();
+        let rows = records.iter().map(|record| record.rows.len()).sum();
+        let mut rendered = Rendered {
+            changes: Events::with_capacity(rows, EVENT_BYTES),
+            ..Rendered::default()
+        };
         chancery_telemetry::together(|| {
             for record in records {
                 match record.gap {
@@ -82,7 +89,10 @@ impl Renderer {
             return;
         }
         let previous_index = self.previous_index.replace(record.log_index);
+        let committed_at =
+            (record.time_ms != 0).then(|| Timestamp::from_millis(record.time_ms).to_string());
         let place = Place {
+            committed_at: committed_at.as_deref(),
             previous_index: previous_index.unwrap_or(record.log_index.saturating_sub(1)),
             item: 0,
             items: changes.len(),
@@ -116,13 +126,14 @@ impl Renderer {
 
 /// See [`Change`].
 #[derive(Clone, Copy)]
-struct Place {
+struct Place<'a> {
+    committed_at: Option<&'a str>,
     previous_index: u64,
     item: usize,
     items: usize,
 }
 
-fn add(events: &mut Events, record: &Record, change: &Described, place: Place) {
+fn add(events: &mut Events, record: &Record, change: &Described, place: Place<'_>) {
     let Described {
         object,
         name,
@@ -150,8 +161,6 @@ fn add(events: &mut Events, record: &Record, change: &Described, place: Place) {
         of_call(|actor| &actor.method),
         of_call(|actor| &actor.address),
     );
-    let committed_at =
-        (record.time_ms != 0).then(|| Timestamp::from_millis(record.time_ms).to_string());
     let (event, log_index) = (Change::EVENT, record.log_index);
     events
         .add(event)
@@ -175,7 +184,7 @@ fn add(events: &mut Events, record: &Record, change: &Described, place: Place) {
         .field("item", place.item)
         .field("items", place.items)
         .field("previous_index", place.previous_index)
-        .optional("committed_at", committed_at)
+        .optional("committed_at", place.committed_at)
         .field("before", before)
         .field("after", after);
     let [before, after] = [before, after].map(|json| json.as_deref().unwrap_or(RawValue::NULL));
