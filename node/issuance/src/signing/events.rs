@@ -11,6 +11,9 @@ use chancery_telemetry::{AUDIT_COPY, AUDIT_TARGET, rfc3339};
 use super::{Basis, Credential, Job, ProxyPod, Signed};
 use crate::authority::{SignedToken, X509Svid};
 
+/// Enough for the usual event of an SVID.
+const EVENT_BYTES: usize = 512;
+
 /// Logs the copy of an event.
 macro_rules! copy {
     ($($fields:tt)*) => {
@@ -18,15 +21,15 @@ macro_rules! copy {
     };
 }
 
-/// One event for each credential. The copies are logged in one write. For the SVIDs of entries, which are by far the
-/// most, the call does not wait for that write: it waits for the audit log.
+/// One event for each credential. The copies are logged in one write. For the SVIDs of entries and agents, which are
+/// by far the most, the call does not wait for that write: it waits for the audit log.
 pub(super) fn issued(
     actor: &Actor,
     job: Option<&Job>,
     pod: Option<ProxyPod<'_>>,
     signed: &[Signed],
 ) -> Events {
-    let mut events = Events::default();
+    let mut events = Events::with_capacity(signed.len(), EVENT_BYTES);
     let add_all = || {
         for one in signed {
             let (name, facts) = (one.event_name(), one.facts());
@@ -71,7 +74,7 @@ pub(super) fn issued(
     };
     match signed
         .iter()
-        .all(|one| matches!(one.basis, Basis::Entry(_)))
+        .all(|one| matches!(one.basis, Basis::Entry(_) | Basis::Agent(_)))
     {
         true => chancery_telemetry::deferred(add_all),
         false => chancery_telemetry::together(add_all),

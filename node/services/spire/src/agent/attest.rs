@@ -234,12 +234,14 @@ async fn attest(
     let agent = attestation.id.clone();
     let result = sign(service, call, attestation, &params).await;
     let result = result.inspect_err(|status| failed(attestor, Some(&agent), status))?;
-    tracing::info!(
-        node_attestor_type = attestor,
-        agent_id = %agent,
-        address = address_text,
-        "Agent attestation request completed"
-    );
+    chancery_telemetry::deferred(|| {
+        tracing::info!(
+            node_attestor_type = attestor,
+            agent_id = %agent,
+            address = address_text,
+            "Agent attestation request completed"
+        );
+    });
     Ok(result)
 }
 

@@ -44,7 +44,7 @@ pub(super) async fn renew(
         service.state.ensure_latest().await?;
         check()?;
     }
-    tracing::info!("Renewing agent SVID");
+    chancery_telemetry::deferred(|| tracing::info!("Renewing agent SVID"));
     let params = params.ok_or_else(|| Status::invalid_argument("params cannot be nil"))?;
     if params.csr.is_empty() {
         return Err(Status::invalid_argument("missing CSR"));
