@@ -2,6 +2,9 @@
 //!
 //! A record leaves the journal only after its events are synced. After a crash or a failed write,
 //! the last change in the files says which events are there already.
+//!
+//! Writing the events of one change wakes three threads, which costs more than the events. So changes that follow
+//! each other closely share a write, unless somebody waits for them with [`Changes::written`].
 
 mod departments;
 pub(crate) mod describe;
@@ -24,6 +27,8 @@ use crate::writer::{Job, STOPPED};
 
 /// How often written records are removed from the journal, and the pause after a failure.
 const PAUSE: Duration = Duration::from_secs(1);
+/// How long later changes stay in the journal after a write.
+const GATHER_TIME: Duration = Duration::from_millis(250);
 
 /// Records the changes of the replicated state. Cheap to clone.
 #[derive(Clone)]
@@ -33,6 +38,9 @@ pub struct Changes {
     trust_domain: String,
     /// Log index up to which the events are in the files.
     written: watch::Sender<u64>,
+    /// The highest log index for which somebody has waited.
+    wanted: watch::Sender<u64>,
+    gather_time: Duration,
 }
 
 impl Changes {
@@ -43,12 +51,16 @@ impl Changes {
             journal,
             trust_domain: trust_domain.to_owned(),
             written: watch::Sender::new(0),
+            wanted: watch::Sender::new(0),
+            gather_time: GATHER_TIME,
         }
     }
 
     /// Waits, for a second at most, until the files have every change that this node has applied.
     pub async fn written(&self) {
         let newest = *self.journal.newest().borrow();
+        self.wanted
+            .send_modify(|wanted| *wanted = newest.max(*wanted));
         let mut written = self.written.subscribe();
         let _ = tokio::time::timeout(PAUSE, written.wait_for(|index| *index >= newest)).await;
     }
@@ -108,7 +120,11 @@ impl Changes {
                 (renderer, rendered) = spawn_blocking(render).await??;
             }
             let is_idle = rendered.through.is_none_or(|through| through >= known);
+            let has_changes = !rendered.changes.is_empty();
             self.append_all(rendered, &appended).await?;
+            if is_idle && has_changes {
+                self.gather().await;
+            }
             if is_idle {
                 tokio::select! {
                     // `self.journal` keeps the sender.
@@ -118,6 +134,13 @@ impl Changes {
             }
         }
         Ok(())
+    }
+
+    /// Waits while further changes arrive, or until somebody needs one of them.
+    async fn gather(&self) {
+        let (written, mut wanted) = (*self.written.borrow(), self.wanted.subscribe());
+        let is_needed = wanted.wait_for(|index| *index > written);
+        let _ = tokio::time::timeout(self.gather_time, is_needed).await;
     }
 
     /// Removes appended records from the journal, until `appended` has no sender.

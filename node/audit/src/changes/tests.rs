@@ -1,5 +1,6 @@
 //! The journal of a real store, and the admin log in real files.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use chancery_audit_log::read::{Filter, Start, page};
@@ -61,14 +62,62 @@ fn create(name: &str) -> Command {
     Command::CreateEntries(CreateEntries { entries })
 }
 
-#[tokio::test]
-async fn run_changes_are_logged_once_and_leave_the_journal() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = Arc::new(RocksStore::create(&dir.path().join("store")).unwrap());
-    let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
+/// A founded cluster.
+async fn machine_in(dir: &Path) -> (StateMachine, Journal) {
+    let store = Arc::new(RocksStore::create(&dir.join("store")).unwrap());
+    let snapshots = Snapshots::open(&dir.join("snapshots")).unwrap();
     let (mut machine, _): (StateMachine, _) = StateMachine::open(store, snapshots).unwrap();
     let journal = machine.keep_journal().unwrap();
     apply(&mut machine, 1, found()).await;
+    (machine, journal)
+}
+
+/// The events in the files that name the entry.
+fn events_of(dir: &Path, name: &str) -> usize {
+    let logs = dir.join(DIRECTORY);
+    let read = page(&logs, LogName::Admin, Start::Oldest, &Filter::default()).unwrap();
+    let events = read.records.iter();
+    let of_entry = events.filter(|event| event.json().contains(&format!("/{name}\"")));
+    of_entry.count()
+}
+
+#[tokio::test]
+async fn changes_after_a_write_are_gathered_until_a_reader_waits_for_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut machine, journal) = machine_in(dir.path()).await;
+    let audit = started(dir.path(), |_| ());
+    let changes = Changes {
+        gather_time: 3_600 * PAUSE,
+        ..Changes::new(audit.clone(), journal.clone(), "example.org")
+    };
+    let running = tokio::spawn(changes.clone().run());
+    let mut written = changes.written.subscribe();
+    drop(written.wait_for(|index| *index == 1).await.unwrap());
+
+    apply(&mut machine, 2, create("first")).await;
+    apply(&mut machine, 3, create("second")).await;
+    // The first record leaves the journal a second after its write.
+    let began = Stopwatch::start();
+    while journal.after(0).unwrap().len() > 2 {
+        assert!(began.elapsed() < 60 * PAUSE, "it stays in the journal");
+        tokio::time::sleep(PAUSE / 20).await;
+    }
+    assert_eq!(events_of(dir.path(), "first"), 0);
+
+    while *written.borrow() < 3 {
+        assert!(began.elapsed() < 120 * PAUSE, "they are not written");
+        changes.written().await;
+    }
+    let counts = ["first", "second"].map(|name| events_of(dir.path(), name));
+    assert_eq!(counts, [1, 1]);
+    running.abort();
+    audit.finish();
+}
+
+#[tokio::test]
+async fn run_changes_are_logged_once_and_leave_the_journal() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut machine, journal) = machine_in(dir.path()).await;
     let audit = started(dir.path(), |_| ());
     let running = tokio::spawn(Changes::new(audit.clone(), journal.clone(), "example.org").run());
 
@@ -81,11 +130,7 @@ async fn run_changes_are_logged_once_and_leave_the_journal() {
             assert!(began.elapsed() < 60 * PAUSE, "{name} stays in the journal");
             tokio::time::sleep(PAUSE / 20).await;
         }
-        let logs = dir.path().join(DIRECTORY);
-        let read = page(&logs, LogName::Admin, Start::Oldest, &Filter::default()).unwrap();
-        let events = read.records.iter();
-        let of_entry = events.filter(|event| event.json().contains(&format!("/{name}\"")));
-        assert_eq!(of_entry.count(), 1, "events of {name}");
+        assert_eq!(events_of(dir.path(), name), 1, "events of {name}");
     }
     running.abort();
     audit.finish();
