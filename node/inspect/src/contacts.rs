@@ -15,7 +15,7 @@ use chancery_conditions::catalogue;
 use chancery_raft_store::model::Agent;
 
 use crate::RefusedHosts;
-use crate::host_conditions::UnhealthyHosts;
+use crate::host_conditions::{CopiedHosts, UnhealthyHosts};
 
 /// An agent that has not called for this long is forgotten.
 const KEPT: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -35,6 +35,7 @@ pub struct Contacts {
     agents: Arc<Mutex<HashMap<u64, Seen>>>,
     refused: RefusedHosts,
     unhealthy: UnhealthyHosts,
+    copies: CopiedHosts,
     /// Hosts that have connected, disconnected or shut down, by sequence. The value says whether they have connected.
     changed: Arc<Mutex<BTreeMap<u64, bool>>>,
 }
@@ -77,6 +78,7 @@ impl Contacts {
             hasher: RandomState::new(),
             agents: Arc::default(),
             unhealthy: UnhealthyHosts::default(),
+            copies: CopiedHosts::default(),
             changed: Arc::default(),
         }
     }
@@ -117,6 +119,15 @@ impl Contacts {
 
     pub(crate) fn unhealthy(&self) -> &UnhealthyHosts {
         &self.unhealthy
+    }
+
+    /// Notes that a machine has presented an old copy of this agent's keys.
+    pub fn note_copy(&self, agent: &Agent, address: Option<IpAddr>) {
+        self.copies.note(agent.sequence, address, self.now());
+    }
+
+    pub(crate) fn copies(&self) -> &CopiedHosts {
+        &self.copies
     }
 
     /// Notes that the agent with this path receives the trust bundle with this sequence number.

@@ -13,6 +13,11 @@ fn old_copy_of_a_disk_is_refused_before_and_after_a_restore() -> anyhow::Result<
 }
 
 #[test]
+fn running_copy_of_a_host_is_reported_from_the_next_renewal_until_the_lock() -> anyhow::Result<()> {
+    run("lasting_keys.sh", "running_copy")
+}
+
+#[test]
 fn department_signs_again_after_its_parent_is_restored_to_before_a_taint() -> anyhow::Result<()> {
     run("lasting_keys.sh", "restore_before_a_taint")
 }

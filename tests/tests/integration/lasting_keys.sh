@@ -77,6 +77,21 @@ old_copies() {
     eventually verifies_now db
 }
 
+running_copy() {
+    first
+    host 1 db ''
+    eventually test -e db/chancery-agent.data/agent.lasting-key
+    stop db
+    copy_disk db copy
+    for name in db copy; do run_agent "$name"; eventually is_signed_for "$name"; done
+
+    # One of the two renews first, and the other is then refused.
+    skip 2000
+    eventually prints host_key_copied at 1 cluster status -output json
+    at 1 lock -host db -reason copied
+    eventually lacks host_key_copied at 1 cluster status -output json
+}
+
 is_below() { # a host, a file with one root
     chancery-agent api fetch x509 -socketPath "$1/public/api.sock" -write "$1" &&
         openssl verify -CAfile "$2" -untrusted "$1/svid.0.pem" "$1/svid.0.pem"

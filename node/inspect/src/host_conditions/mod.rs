@@ -1,9 +1,10 @@
-//! The conditions `hosts_refused`, `hosts_share_name`, `hosts_silent`, `hosts_unhealthy`, `hosts_vanished` and
-//! `agents_too_old`.
+//! The conditions `hosts_refused`, `hosts_share_name`, `hosts_silent`, `hosts_unhealthy`, `hosts_vanished`,
+//! `host_key_copied` and `agents_too_old`.
 //!
 //! A host may call any node, so each node asks all members for their contacts before it reports one
 //! as refused, silent or vanished.
 
+mod copies;
 mod refused;
 mod shared_names;
 pub(crate) mod silent;
@@ -18,11 +19,14 @@ use chancery_api::chancery::inspect::v1::{Contact, GetOwnReportRequest};
 use chancery_api::chancery::watch::v1::StopReason;
 use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
-use chancery_conditions::catalogue::server::{HOSTS_REFUSED, HOSTS_SHARE_NAME, HOSTS_VANISHED};
+use chancery_conditions::catalogue::server::{
+    HOST_KEY_COPIED, HOSTS_REFUSED, HOSTS_SHARE_NAME, HOSTS_VANISHED,
+};
 use chancery_department::sight::Sight;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::Agent;
 
+pub(crate) use self::copies::CopiedHosts;
 pub use self::refused::RefusedHosts;
 pub(crate) use self::unhealthy::UnhealthyHosts;
 use self::vanished::Fleet;
@@ -53,6 +57,8 @@ pub(crate) async fn watch(state: &StateHandle, reports: &Reports) {
         ticks.tick().await;
         let now = state.consensus().clock().boottime().as_secs();
         reports.contacts().unhealthy().report(&state.local(), now);
+        let copied = reports.contacts().copies().update(&state.local(), now);
+        HOST_KEY_COPIED.replace(copied);
         HOSTS_SHARE_NAME.set("", shared_names.update(state).await);
         // Without a quorum agents have no streams, and this node may be the one that is cut off.
         if state.consensus().confirmed_leader().is_none() {

@@ -64,7 +64,7 @@ pub(crate) struct AgentService {
     pub(crate) audit: Audit,
     pub(crate) agent_versions: AgentVersions,
     pub(crate) return_within: u32,
-    pub(crate) refused_hosts: chancery_inspect::RefusedHosts,
+    pub(crate) contacts: chancery_inspect::Contacts,
 }
 
 impl AgentService {

@@ -119,7 +119,7 @@ impl SpireServices {
                 limits: self.limits.clone(),
                 attestors: self.attestors.clone(),
                 return_within: self.return_within,
-                refused_hosts: self.watches.contacts().refused().clone(),
+                contacts: self.watches.contacts().clone(),
                 audit: self.audit.clone(),
                 agent_versions: AgentVersions::start(self.state.clone()),
             }))

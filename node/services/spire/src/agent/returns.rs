@@ -10,14 +10,11 @@ use chancery_attest::signed_here::signed_here;
 use chancery_base::environment::random;
 use chancery_client::attest::last_svid;
 use chancery_common_services::status;
-use chancery_conditions::catalogue::server::HOST_KEY_COPIED;
-use chancery_department::sight::Sight;
 use chancery_identity::csr::Csr;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::key::{PublicKey, SignatureAlgorithm};
 use chancery_identity::pem;
 use chancery_identity::x509_svid::{Purpose, read_svid, verify_chain};
-use chancery_inspect::host_names::host_name;
 use chancery_issuance::issue::BACKDATE_SECONDS;
 use chancery_raft_store::command::ReturnProof;
 use chancery_raft_store::model::{AuthorityKind, AuthorityStatus};
@@ -26,9 +23,6 @@ use tonic::Status;
 
 use super::attest::CallInfo;
 use super::{AgentService, renew};
-
-/// How long `host_key_copied` lasts after the copy's last attempt.
-const COPY_REPORTED_FOR: std::time::Duration = std::time::Duration::from_secs(3_600);
 
 /// Verifies that the caller has the key of the SVID in `payload`. Returns the agent that it names.
 pub(super) async fn verify(
@@ -143,15 +137,16 @@ fn check(
             agent.check_return(proof, directory.cluster(), entry.map(AsRef::as_ref), now)
         })
         .inspect_err(|refusal| {
-            if *refusal == Refusal::ReturnKeyUnknown && !proof.lasting_key.is_empty() {
-                let name = host_name(&directory, &Sight::default(), id.path());
-                let from =
-                    address.map_or_else(String::new, |address| format!(" at {}", address.ip()));
-                let cause = format!("a machine{from} has an old copy of the keys of {name}");
-                HOST_KEY_COPIED.note_for(COPY_REPORTED_FOR, &name, cause);
+            if *refusal == Refusal::ReturnKeyUnknown
+                && !proof.lasting_key.is_empty()
+                && let Some(agent) = directory.agent(id.path())
+            {
+                let address = address.map(|address| address.ip().to_canonical());
+                service.contacts.note_copy(agent, address);
             }
             service
-                .refused_hosts
+                .contacts
+                .refused()
                 .note_return(&directory, id.path(), proof, *refusal)
         })
         .map_err(|refusal| status::refused(refusal, "agent"))
