@@ -113,7 +113,9 @@ class Checks:
     def _finish_rotation(self):
         """Does not wait for the minted tokens to expire."""
         first = self.site.first
-        first.call("rotate", "-compromised", *first.confirmations(), "-force", "-wait", "1s")
+        running = first.json("rotate", "-compromised", "-dryRun").get("id")
+        resume = ["-resume", running] if running else []
+        first.call("rotate", "-compromised", *resume, *first.confirmations(), "-force", "-wait", "1s")
         require(self.site.stolen_authorities <= first.authorities("revoked"), "the continued rotation left a stolen authority")
         self.site.stolen_authorities.clear()
         eventually("a clean status after the rotation", lambda: self._is_clean(first))

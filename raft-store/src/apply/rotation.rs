@@ -8,8 +8,9 @@ use crate::command::{
 };
 use crate::feed::ChangeKind;
 use crate::model::{
-    Agent, Authority, AuthorityKind, AuthorityStatus, Changed, Goal, HostList, KeyIntent, Member,
-    RemovedServer, Rotation, RotationEnd, RotationReason, Rotations, SignIn, SigningRequest,
+    Agent, Authority, AuthorityKind, AuthorityStatus, Changed, FormerAddress, Goal, HostList,
+    KeyIntent, Member, RemovedServer, Rotation, RotationEnd, RotationReason, Rotations, SignIn,
+    SigningRequest,
 };
 use crate::store::StoreError;
 use crate::view::Txn;
@@ -17,21 +18,18 @@ use crate::view::Txn;
 /// Entries below an agent that are searched for a downstream one.
 const ENTRIES_SCAN: usize = 10_000;
 
-/// Joins the last rotation if that does all that is asked. Otherwise a new one takes its place, and the goals that
-/// the earlier one has set stay.
+/// Joins the last rotation if the command resumes it, or if it does all that is asked. Otherwise a new one takes its
+/// place, and the goals that the earlier one has set stay. A command that reports a theft always begins a new one,
+/// because the thief may have the keys that the open one has created.
 pub(super) fn begin(txn: &mut Txn<'_>, command: &BeginRotation) -> Ruling {
     if command.kinds.is_empty() || command.downstream.len() > Rotation::DOWNSTREAM_MAX {
         return Ok(Err(Refusal::Malformed));
     }
     let mut all = txn.rotations()?;
     let mut command = command.clone();
-    let has_new_pin = command.pin_changed && all.owed.as_ref().is_some_and(|owed| owed.awaits_pin);
-    let was_owed = all.owed.is_some();
     if let Err(refusal) = settle_owed(txn, &mut all, &mut command)? {
         return Ok(Err(refusal));
     }
-    // The open rotation may have given its keys to the stolen server, and to the servers that joined through it.
-    let starts_over = has_new_pin || was_owed && all.owed.is_none();
     let command = &command;
     let resumed =
         |last: &Rotation| last.sequence == command.resumes && last.end() != RotationEnd::Cancelled;
@@ -54,7 +52,7 @@ pub(super) fn begin(txn: &mut Txn<'_>, command: &BeginRotation) -> Ruling {
         return Ok(Ok(Outcome::default()));
     }
     let mut rotation = match earlier {
-        Some(earlier) if command.resumes != 0 || earlier.covers(command) && !starts_over => {
+        Some(earlier) if command.resumes != 0 || earlier.is_joined_by(command) => {
             if command.reason() == RotationReason::Compromised && !earlier.is_after_theft() {
                 return Ok(Err(Refusal::NotFound));
             }
@@ -395,6 +393,7 @@ pub(super) fn note_removal(txn: &mut Txn<'_>, member: &Member) -> Result<(), Sto
         server.keys_up_to = 0;
     }
     all.add_removed(server);
+    all.add_former_address(FormerAddress::of(member));
     txn.put_rotations(&all);
     begin_again(txn)
 }

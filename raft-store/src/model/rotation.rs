@@ -2,7 +2,9 @@
 
 use prost::{Enumeration, Message};
 
-use super::{Authority, AuthorityKind, AuthorityStatus, BundleAuthority, Member};
+use super::{
+    Authority, AuthorityKind, AuthorityStatus, BundleAuthority, Cluster, FormerAddress, Member,
+};
 use crate::command::{Actor, AuthorityName, BeginRotation};
 
 /// The one row of its table.
@@ -23,6 +25,9 @@ pub struct Rotations {
     /// The members that were shut out as stolen, the oldest first.
     #[prost(uint64, repeated, tag = "5")]
     pub stolen_nodes: Vec<u64>,
+    /// Where servers were before they moved or left, the oldest first. Any of them may turn out to be stolen.
+    #[prost(message, repeated, tag = "6")]
+    pub former_addresses: Vec<FormerAddress>,
 }
 
 /// A rotation that waits until stolen servers can no longer get its keys. The leader begins it then.
@@ -120,7 +125,7 @@ pub struct Rotation {
     /// Row key of the caller's sign-in, which outlasts a theft.
     #[prost(bytes = "vec", tag = "12")]
     pub spared_sign_in: Vec<u8>,
-    /// The member that the administrator called.
+    /// The member on whose admin socket it was asked for; otherwise 0.
     #[prost(uint64, tag = "13")]
     pub called_node: u64,
     /// After a theft, only these members receive new keys.
@@ -139,6 +144,16 @@ impl Rotation {
     pub const DOWNSTREAM_MAX: usize = 100;
     /// Most lines in `waived`.
     pub const WAIVED_MAX: usize = 64;
+
+    /// Its ID for `rotate -resume`. The digits at the end detect a typing error.
+    pub fn id(&self, cluster: &Cluster) -> String {
+        format!(
+            "{:.8}-{}-{:02}",
+            cluster.id,
+            self.sequence,
+            97 - self.sequence % 97
+        )
+    }
 
     /// Whether it has not ended.
     pub fn is_open(&self) -> bool {
@@ -163,6 +178,11 @@ impl Rotation {
                 .downstream
                 .iter()
                 .all(|path| self.downstream.contains(path))
+    }
+
+    /// Whether a command that names no rotation continues this one.
+    pub fn is_joined_by(&self, command: &BeginRotation) -> bool {
+        self.is_open() && !self.is_after_theft() && self.covers(command)
     }
 
     /// Whether it replaces this authority.

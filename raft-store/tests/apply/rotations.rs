@@ -74,6 +74,26 @@ fn begin_rotation_after_theft_takes_over_and_counts_the_prepared_key() {
 }
 
 #[test]
+fn begin_rotation_after_second_theft_marks_the_new_key_unless_it_resumes() {
+    let mut world = world();
+    world.ok(start(RotationReason::Compromised));
+    let first = last(&world);
+    prepare(&mut world, 2);
+    world.ok(Command::ActivateAuthority(name(2)));
+
+    world.ok(Command::BeginRotation(BeginRotation {
+        resumes: first.sequence,
+        ..after_theft()
+    }));
+    assert_eq!(last(&world), first);
+    assert!(!authority(&world, 2).compromised);
+
+    world.ok(start(RotationReason::Compromised));
+    assert_ne!(last(&world).sequence, first.sequence);
+    assert!(authority(&world, 1).compromised && authority(&world, 2).compromised);
+}
+
+#[test]
 fn cancel_rotation_works_only_until_the_new_key_signs() {
     let mut world = world();
     world.ok(start(RotationReason::Planned));

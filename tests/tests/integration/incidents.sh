@@ -121,9 +121,10 @@ missing() {
     refuses 'cannot reach' as alice localauthority x509 prepare -server "127.0.0.1:$((PORT + 9))"
     eventually prints "$spare" at 1 rotate -compromised -dryRun
     refuses 'not the ID' at 1 rotate -compromised -resume 1-2-3
-    eventually refuses 'node 3 does not answer' as alice rotate -compromised -confirmServer 1 -confirmServer 2 -confirmServer 3 -wait 8s
+    eventually refuses ' -resume ' as alice rotate -compromised -confirmServer 1 -confirmServer 2 -confirmServer 3 -wait 0s
+    id=$(rotation_id)
+    eventually refuses 'node 3 does not answer' as alice rotate -compromised -resume "$id" -wait 8s
     grep -q 'may still be trusted' out
-    id=$(grep -om1 -- '-resume [^ ]*' out | cut -d ' ' -f 2)
 
     start 3
     eventually refuses "x509: these hold .*$S/payroll" as alice rotate -compromised -resume "$id" -wait 3s

@@ -24,6 +24,8 @@ fails() { ! "$@"; }
 # A new audience needs a signature of a server.
 is_signed_for() { chancery-agent api fetch jwt -audience "a$RANDOM$RANDOM" -timeout 5s -socketPath "$1/public/api.sock" >/dev/null; }
 run_agent() { chancery-agent run -config "$1/agent.toml" >>"$1.log" 2>&1 & PID[$1]=$!; }
+# The ID of the rotation that the last command has named.
+rotation_id() { grep -om1 -- '-resume [-0-9a-f]*' out | cut -d ' ' -f 2; }
 roots() { [ "$(at "$1" bundle show | grep -c BEGIN)" = "$2" ]; }
 has_voters() { [ "$(at "$1" cluster members -output json | grep -oE '"role": ?"(voter|leader)"' | wc -l)" = 3 ]; }
 is_well() { eventually at "$1" cluster status -check; }

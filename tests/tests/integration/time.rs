@@ -444,7 +444,12 @@ async fn rotate_compromised_after_a_jump_removes_the_old_root_only_if_forced() -
         text(&stopped)
     );
     ensure!(text(&run("bundle show")?).contains(&bundle));
-    let forced = run("rotate -compromised -kind x509 -force -wait 15s")?;
+    let printed = text(&stopped);
+    let resume = printed
+        .split_whitespace()
+        .skip_while(|word| *word != "-resume");
+    let resume = Vec::from_iter(resume.take(2)).join(" ");
+    let forced = run(&format!("rotate -compromised {resume} -force -wait 15s"))?;
     ensure!(forced.status.success(), "{}", text(&forced));
     Ok(())
 }

@@ -29,7 +29,7 @@ pub(super) const FORCED_TIME: Duration = Duration::from_secs(90);
     chancery rotate -compromised\n\n\
     The cluster prepares new authorities, waits until hosts, departments and partners have them, and activates them. \
     This command only starts and watches that: the rotation continues after Ctrl-C, and after -wait, when the exit \
-    code is 1. Repeat the command to watch it again.")]
+    code is 1. To watch it again, run the command with -resume that it prints.")]
 pub(crate) struct Rotate {
     /// The keys may be stolen: they give no right from now on, and are revoked once their SVIDs are replaced. Ends all other sign-ins, and all invitations and tokens
     #[arg(long)]
@@ -61,8 +61,16 @@ pub(crate) struct Rotate {
     /// Watches the rotation with this ID, and never begins a new one
     #[arg(long, value_name = "ID")]
     resume: Option<String>,
+    /// The new keys of the running rotation with this ID may be stolen too: begins a new rotation that also replaces those
+    #[arg(
+        long,
+        value_name = "ID",
+        requires = "compromised",
+        conflicts_with = "resume"
+    )]
+    restart: Option<String>,
     /// Cancels a planned rotation whose new keys do not sign yet
-    #[arg(long, conflicts_with_all = ["compromised", "retire", "revoke_file_keys", "kinds", "force", "resume", "dry_run"])]
+    #[arg(long, conflicts_with_all = ["compromised", "retire", "revoke_file_keys", "kinds", "force", "resume", "restart", "dry_run"])]
     cancel: bool,
     /// Only prints the authorities that it would replace, and the users that it would interrupt
     #[arg(long = "dryRun")]
@@ -126,6 +134,7 @@ impl Rotate {
         api::Selection {
             compromised: self.compromised,
             resume: self.resume.clone().unwrap_or_default(),
+            restart: self.restart.clone().unwrap_or_default(),
             file_keys: self.revoke_file_keys,
             downstream_ids: self.downstream_ids.clone(),
             retire: self.retire,

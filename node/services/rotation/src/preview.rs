@@ -18,8 +18,8 @@ use chancery_raft_store::model::{
 use chancery_raft_store::standing::IdRights;
 
 use crate::facts::{Facts, date_jump};
+use crate::text;
 use crate::verifiers::jobs_seconds;
-use crate::{progress, text};
 
 /// Most servers that get a warning of their own.
 const DESCRIBED_MAX: usize = 3;
@@ -28,12 +28,8 @@ const RECENT: i64 = 7 * 86_400;
 
 /// The rotation that the command would continue.
 pub(crate) fn joined<'a>(directory: &'a Directory, begin: &BeginRotation) -> Option<&'a Rotation> {
-    let rotations = directory.rotations();
-    // The rotation that a stolen server needs never continues an earlier one.
-    let is_owed = rotations.owed.is_some() && begin.reason() == RotationReason::Compromised;
-    rotations.last.as_ref().filter(|last| {
-        last.sequence == begin.resumes || last.is_open() && last.covers(begin) && !is_owed
-    })
+    let last = directory.rotations().last.as_ref();
+    last.filter(|last| last.sequence == begin.resumes || last.is_joined_by(begin))
 }
 
 pub(crate) fn plan(
@@ -75,7 +71,7 @@ pub(crate) fn plan(
     };
     let mut plan = api::Plan {
         id: joined
-            .map(|joined| progress::id(directory.cluster(), joined))
+            .map(|joined| joined.id(directory.cluster()))
             .unwrap_or_default(),
         kinds: rotation.kinds().map(replaced).collect(),
         refresh_hint: facts.settings.refresh_hint,

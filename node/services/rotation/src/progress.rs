@@ -3,24 +3,15 @@
 use std::collections::BTreeSet;
 
 use chancery_api::chancery::rotation::v1 as api;
+use chancery_inspect::downstream_keys::why_rotation_waits;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::AuthorityStatus::{Active, Old, Prepared, Revoked};
-use chancery_raft_store::model::{Authority, AuthorityKind, Cluster, Rotation};
+use chancery_raft_store::model::{Authority, AuthorityKind, Rotation};
 
 use crate::facts::Facts;
 use crate::planner::{Cause, Plan, Urgency, Wait, plan};
 use crate::text;
 use crate::verifiers::{Need, Verifier};
-
-/// The ID for `rotate -resume`. The digits at the end detect a typing error.
-pub(crate) fn id(cluster: &Cluster, rotation: &Rotation) -> String {
-    format!(
-        "{:.8}-{}-{:02}",
-        cluster.id,
-        rotation.sequence,
-        97 - rotation.sequence % 97
-    )
-}
 
 /// `facts` are needed while it is open.
 pub(crate) fn of(directory: &Directory, rotation: &Rotation, facts: &Facts) -> api::Progress {
@@ -47,7 +38,7 @@ pub(crate) fn of(directory: &Directory, rotation: &Rotation, facts: &Facts) -> a
         let replaced = || {
             directory
                 .authorities_of(kind)
-                .filter(|a| rotation.replaces(a))
+                .filter(|a| withdraws(rotation, a))
         };
         let holders = waits.iter().filter_map(|wait| match &wait.cause {
             Cause::Verifier(_, Verifier::Holder { path, .. }) => Some(path),
@@ -76,12 +67,32 @@ pub(crate) fn of(directory: &Directory, rotation: &Rotation, facts: &Facts) -> a
         }
     };
     api::Progress {
-        id: id(directory.cluster(), rotation),
+        id: rotation.id(directory.cluster()),
         reason: rotation.reason().as_str().to_owned(),
         retires: rotation.retires,
         end: rotation.end().as_str().to_owned(),
         kinds: kinds.into_iter().map(of_kind).collect(),
+        stolen_server: stolen_server(directory, rotation).unwrap_or_default(),
     }
+}
+
+/// While `lock -server` still owes its rotation, the stolen server may have the new keys of this one.
+fn stolen_server(directory: &Directory, rotation: &Rotation) -> Option<String> {
+    (rotation.is_after_theft() && directory.rotations().owed.is_some()).then(|| {
+        why_rotation_waits(directory).unwrap_or_else(|| {
+            "another rotation is about to begin; `chancery status` shows it".to_owned()
+        })
+    })
+}
+
+/// Whether the rotation has a step to take for this authority. After a theft, it also marks those that were revoked
+/// before it began.
+fn withdraws(rotation: &Rotation, authority: &Authority) -> bool {
+    let was_revoked = authority.status() == Revoked
+        && authority
+            .changed
+            .is_none_or(|changed| changed.running_ms < rotation.running_ms);
+    rotation.replaces(authority) && !was_revoked
 }
 
 /// With its rank: the lowest is that of the whole kind.
@@ -117,7 +128,7 @@ fn steps(directory: &Directory, rotation: &Rotation, kind: AuthorityKind) -> Vec
     };
     let (new, old) = (
         || all().filter(|a| is_successor(a)),
-        || all().filter(|a| rotation.replaces(a) && a.tainted),
+        || all().filter(|a| withdraws(rotation, a) && a.tainted),
     );
     let published = directory
         .federation()

@@ -3,6 +3,7 @@
 use chancery_admission::call::permit;
 use chancery_api::chancery::rotation::v1 as api;
 use chancery_api::chancery::rotation::v1::rotation_server::Rotation as RotationApi;
+use chancery_cluster::state_handle::breach_status;
 use chancery_grpc_service::grpc_service;
 use chancery_inspect::downstream_keys;
 use chancery_issuance::authority::plan::has_own_roots;
@@ -10,10 +11,10 @@ use chancery_raft_store::command::{BeginRotation, Command, EndRotation, FEATURE_
 use chancery_raft_store::model::{
     AuthorityKind, AuthorityStatus, ConfirmedServer, Rotation, RotationEnd, RotationReason,
 };
-use chancery_raft_store::{Directory, Refusal};
+use chancery_raft_store::{Actor, Directory, Refusal};
 use tonic::{Request, Response, Status};
 
-use crate::{RotationService, preview, progress};
+use crate::{RotationService, preview, progress, repeat};
 
 #[grpc_service]
 impl RotationApi for RotationService {
@@ -25,10 +26,17 @@ impl RotationApi for RotationService {
         self.state.ensure_latest().await?;
         let facts = self.local_facts();
         let directory = self.state.local();
-        let begin = self.command(&directory, request.get_ref())?;
+        let begin = self.command(&directory, request.get_ref(), permit(&request)?.actor())?;
         let mut plan = preview::plan(&directory, &facts, &begin, &self.peer_address);
         if begin.reason() == RotationReason::Compromised && is_administrator {
             plan.recent = preview::recent(&directory, &facts);
+        }
+        if let Some(open) = repeat::undecided(&directory, &begin, &request.get_ref().restart) {
+            // `Start` refuses this selection, so it interrupts nobody and asks for no confirmation.
+            plan.disrupted.clear();
+            plan.unconfirmed_servers.clear();
+            plan.id = open.id;
+            plan.warnings.push(open.advice);
         }
         Ok(Response::new(plan))
     }
@@ -50,16 +58,22 @@ impl RotationApi for RotationService {
         let (asked, time) = (request.get_ref(), self.state.cluster_time());
         let begin = {
             let directory = self.state.local();
-            let mut begin =
-                self.command(&directory, &asked.selection.clone().unwrap_or_default())?;
+            let mut begin = self.command(
+                &directory,
+                &asked.selection.clone().unwrap_or_default(),
+                actor,
+            )?;
             (begin.actor, begin.force_after) = (Some(actor.clone()), asked.force_after_seconds);
             begin.pin_changed = asked.pin_changed;
             if begin.reason() == RotationReason::Compromised {
-                let me = begin.called_node;
-                if let Some(other) = directory.members_that_confirm(me).first() {
+                directory
+                    .check_decider(self.state.consensus().me(), actor)
+                    .map_err(|breach| breach_status(&breach))?;
+                let restart = asked.selection.as_ref().map_or("", |one| &one.restart);
+                if let Some(open) = repeat::undecided(&directory, &begin, restart) {
                     return Err(Status::failed_precondition(format!(
-                        "nothing has changed. The thief may have added node {me}, which you have called, so it confirms no server. \
-                         Run the command on node {other}; if that is lost, remove it first"
+                        "nothing has changed. {}",
+                        open.advice
                     )));
                 }
                 let mut unconfirmed =
@@ -93,7 +107,7 @@ impl RotationApi for RotationService {
         {
             Ok(_) => self.progress().await,
             Err(Refusal::Conflict) => Err(Status::failed_precondition(
-                "a rotation after a theft is open; watch it with `chancery rotate -compromised`",
+                "a rotation after a theft is open; `chancery status` shows how to watch it",
             )),
             Err(refusal @ Refusal::PinUnchanged) => Err(chancery_common_services::status::refused(
                 refusal, "rotation",
@@ -175,6 +189,7 @@ impl RotationService {
         &self,
         directory: &Directory,
         selection: &api::Selection,
+        caller: &Actor,
     ) -> Result<BeginRotation, Status> {
         let reason = match (selection.compromised, selection.file_keys) {
             (true, _) => RotationReason::Compromised,
@@ -204,7 +219,11 @@ impl RotationService {
             reason: reason.into(),
             retires: selection.retire,
             kinds: kinds.map(i32::from).collect(),
-            called_node: self.state.consensus().me(),
+            // A remote caller may have reached any server, also the thief's.
+            called_node: match caller.is_local() {
+                true => self.state.consensus().me(),
+                false => 0,
+            },
             ..BeginRotation::default()
         };
         if begin.kinds.is_empty() {
@@ -214,7 +233,7 @@ impl RotationService {
         }
         if !selection.resume.is_empty() {
             let is_named = |last: &&Rotation| {
-                progress::id(directory.cluster(), last) == selection.resume
+                last.id(directory.cluster()) == selection.resume
                     && last.end() != RotationEnd::Cancelled
             };
             let last = directory
@@ -224,8 +243,18 @@ impl RotationService {
                 .filter(is_named)
                 .filter(|last| last.is_after_theft() || !selection.compromised);
             let last = last.ok_or_else(|| Status::invalid_argument(
-                "-resume is not the ID of this cluster's last rotation; leave it out to watch the open one, or to begin a new one",
+                "-resume is not the ID of this cluster's last rotation; repeat the command without it",
             ))?;
+            let has_server = |id: &String| {
+                let mut paths = last.downstream.iter();
+                paths.any(|path| directory.spiffe_id(path) == *id)
+            };
+            let has_kinds = named.is_empty() || begin.kinds.iter().all(|k| last.kinds.contains(k));
+            if !has_kinds || !selection.downstream_ids.iter().all(has_server) {
+                return Err(Status::invalid_argument(
+                    "the rotation of -resume does not cover all that -kind and -downstream name; leave out -resume to begin a new one",
+                ));
+            }
             return Ok(BeginRotation {
                 resumes: last.sequence,
                 kinds: last.kinds.clone(),

@@ -29,6 +29,13 @@ pub(super) async fn until_end(
 ) -> Result<api::Progress, CliError> {
     let (began, mut printer, mut failure) = (Stopwatch::start(), Printer::default(), None);
     loop {
+        if !progress.stolen_server.is_empty() {
+            session.host().bar().erase();
+            return Err(CliError::Message(format!(
+                "a server that `lock -server` has shut out may have the new keys of this rotation; {}",
+                printable(&progress.stolen_server)
+            )));
+        }
         printer.print(session, &progress, began.elapsed())?;
         let is_blocked = progress.kinds.iter().any(|kind| kind.stage == "blocked")
             && progress

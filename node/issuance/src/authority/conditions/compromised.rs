@@ -9,11 +9,15 @@ use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
 /// The cause of `authority_compromised`, if it applies at `now` (Unix seconds). `name` names the holder with a path.
 pub(super) fn cause(directory: &Directory, now: i64, name: NameHolders) -> Option<String> {
     let stolen = Vec::from_iter(directory.all_authorities().filter(|a| a.compromised));
-    let next = match directory.cluster().is_upgraded() {
-        true => "`chancery rotate -compromised` shows what the rotation waits for",
-        false => {
-            "the rotation continues when the upgrade is finished, at once with `chancery cluster finish-upgrade`"
+    let next = match directory.rotations().after_theft() {
+        _ if !directory.cluster().is_upgraded() => {
+            "the rotation continues when the upgrade is finished, at once with `chancery cluster finish-upgrade`".to_owned()
         }
+        Some(open) => format!(
+            "`chancery rotate -compromised -resume {}` shows what the rotation waits for",
+            open.id(directory.cluster())
+        ),
+        None => "`chancery rotate -compromised` shows what the rotation waits for".to_owned(),
     };
     if stolen.iter().any(|a| a.status() == AuthorityStatus::Active) {
         return Some(format!("a compromised authority still signs; {next}"));

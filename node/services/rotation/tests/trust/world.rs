@@ -306,6 +306,8 @@ impl World {
         begin.called_node = *self.dice.pick(&self.site.running());
         let own_address = self.site.servers[&begin.called_node].address.clone();
         if self.thief.is_some() {
+            let open = self.site.directory.rotations().after_theft();
+            begin.resumes = open.map_or(0, |open| open.sequence);
             for server in preview::unconfirmed_servers(
                 &self.site.directory,
                 self.site.time(),

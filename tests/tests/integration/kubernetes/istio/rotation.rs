@@ -86,13 +86,19 @@ async fn rotate_compromised_revokes_at_once_and_names_the_proxies() -> anyhow::R
     until_output((&cluster, node), planned, waits, true).await?;
     let plan = run(&cluster, "rotate -compromised -dryRun")?;
     ensure!(plan.contains("kubectl rollout restart"), "{plan}");
-    let theft = "rotate -compromised -kind x509 -wait 1s";
+    let begin = ["rotate", "-compromised", "-kind", "x509", "-wait", "0s"];
+    let begun = text(&cluster.cli(node, &begin)?);
+    let resume = begun
+        .split_whitespace()
+        .skip_while(|word| *word != "-resume");
+    let resume = Vec::from_iter(resume.take(2)).join(" ");
+    let theft = format!("rotate -compromised {resume} -wait 1s");
     // The stolen root leaves without `-force`, but the rotation is not done while proxies may trust it.
     let named = "Istio proxies may trust the stolen root for up to 3600 s";
-    until_output((&cluster, node), theft, named, true).await?;
+    until_output((&cluster, node), &theft, named, true).await?;
     ensure!(!bundle(&cluster, node)?.contains(&stolen[0]));
 
-    let forced = run(&cluster, "rotate -compromised -kind x509 -force -wait 1s")?;
+    let forced = run(&cluster, &format!("{theft} -force"))?;
     ensure!(
         forced.contains(named) && forced.contains("kubectl rollout restart"),
         "{forced}"
