@@ -57,6 +57,8 @@ pub struct Declared {
     pub object: Object,
     /// Where it begins.
     pub place: Place,
+    /// Grows from each object to the next, through all sets and files.
+    pub number: usize,
     lines: Box<[(&'static str, u32)]>,
 }
 
@@ -126,6 +128,8 @@ pub struct Reader<'a> {
     /// Line, field and message of the problems of this file. `for_each` would repeat them.
     reported: BTreeSet<(u32, String, String)>,
     bytes: usize,
+    /// The number of the last object.
+    number: usize,
     pub(crate) memory_left: usize,
 }
 
@@ -139,6 +143,7 @@ impl<'a> Reader<'a> {
             file: "".into(),
             reported: BTreeSet::new(),
             bytes: 0,
+            number: 0,
             memory_left: MEMORY_MAX,
         }
     }
@@ -378,11 +383,13 @@ impl<'a> Reader<'a> {
         match messages::message(kind, item.values, self.read_bundle) {
             Ok(object) if problems.is_empty() => {
                 let (place, lines) = (self.place(line), item.lines.into());
+                self.number += 1;
                 return Some(Declared {
                     kind,
                     name,
                     object,
                     place,
+                    number: self.number,
                     lines,
                 });
             }

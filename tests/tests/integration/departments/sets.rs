@@ -150,6 +150,67 @@ fn export_lists_entries_in_the_order_of_identities() -> anyhow::Result<()> {
 }
 
 #[test]
+fn export_then_apply_keeps_the_order_across_sets() -> anyhow::Result<()> {
+    let (old, new) = (start(1, "")?, start(1, "")?);
+    let apply =
+        |cluster: &Cluster, text: &str| cluster.ok(&format!("apply {} -yes", file(cluster, text)?));
+    let without_set = |name: &str| {
+        old.register(&format!(
+            "-entryID {name} -parentID @/host -spiffeID @/{name}"
+        ))
+    };
+    without_set("z")?;
+    apply(&old, &set("b", &["xx", "x"]))?;
+    apply(&old, &set("a", &["w"]))?;
+    without_set("v")?;
+    apply(&old, &set("b", &["u"]))?;
+    // A set with a department is otherwise applied before all others.
+    apply(&old, &(set("c", &["pay/t"]) + "departments: [{name: pay}]"))?;
+    apply(&old, &set("a", &["pay/s"]))?;
+
+    let exported = old.ok("export")?;
+    // What an interrupted run leaves.
+    apply(
+        &new,
+        &exported
+            .split_inclusive("---\n")
+            .take(2)
+            .collect::<String>(),
+    )?;
+    let said = apply(&new, &exported)?;
+
+    ensure!(said.contains("not atomic"), "{said}");
+    let names = exported
+        .lines()
+        .filter_map(|line| line.strip_prefix("  - name: "));
+    let order = ["z", "xx", "x", "w", "v", "u", "pay", "pay.t", "pay.s"];
+    ensure!(names.eq(order), "{exported}");
+    assert_eq!(new.ok("export")?, exported);
+    Ok(())
+}
+
+#[test]
+fn apply_of_a_set_in_several_files_is_one_step() -> anyhow::Result<()> {
+    let cluster = start(1, "")?;
+    let folder = cluster.dir().join("sets");
+    std::fs::create_dir(&folder)?;
+    for (name, text) in [
+        ("1.yaml", set("b", &["one"]) + &set("a", &["two"])),
+        ("2.yaml", set("b", &["three"])),
+    ] {
+        std::fs::write(folder.join(name), text)?;
+    }
+
+    let said = cluster.ok(&format!("apply {} -yes", folder.display()))?;
+
+    ensure!(!said.contains("not atomic"), "{said}");
+    let exported = cluster.ok("export")?;
+    let sets = exported.lines().filter(|line| line.starts_with("set: "));
+    ensure!(sets.eq(["set: b", "set: a"]), "{exported}");
+    Ok(())
+}
+
+#[test]
 fn apply_of_several_commands_can_be_repeated() -> anyhow::Result<()> {
     let cluster = start(1, "")?;
     let entries = |count: usize| {
@@ -313,7 +374,7 @@ fn apply_changes_across_sets_work_and_undeclared_sets_are_named() -> anyhow::Res
     file(
         &cluster,
         &[
-            set("a", &["one", "moved"]),
+            set("a", &["one", "two", "moved"]),
             set("b", &["new"]),
             set("base", &[]),
             set("pay", &[]),
@@ -323,7 +384,7 @@ fn apply_changes_across_sets_work_and_undeclared_sets_are_named() -> anyhow::Res
     cluster.ok(&format!("apply {path} -yes -prune -adopt"))?;
     cluster.says("department list", "no departments")?;
 
-    file(&cluster, &set("a", &["one", "moved"]))?;
+    file(&cluster, &set("a", &["one", "two", "moved"]))?;
     cluster.says(&format!("plan {path} -prune"), "stay in force: b;")?;
     cluster.ok(&format!("plan {path} -owns a*"))?;
     assert_eq!(

@@ -1,16 +1,20 @@
 //! `apply`.
 
+use std::collections::HashSet;
 use std::ops::Range;
 
+use chancery_admin_client::channel::Channel;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::input;
 use chancery_admin_client::progress::Progress;
 use chancery_admin_client::session::{Session, request};
 use chancery_api::chancery::set::v1::GetDifferencesRequest;
+use chancery_api::chancery::set::v1::sets_client::SetsClient;
 use clap::Args;
 
 use super::plan::{self, SetPlan};
+use super::schedule::{self, Part};
 use super::{PlanFlags, client, files, print, steps, undeclared};
 
 /// `apply`.
@@ -69,47 +73,49 @@ impl Apply {
 }
 
 async fn apply_all(session: &mut Session<'_, '_>, plans: &[SetPlan<'_>]) -> Result<(), CliError> {
-    let mut later = Vec::new();
-    for plan in plans {
-        let total = plan.changes.len();
-        let end = plan.changes.partition_point(|change| {
-            !plan.deletes_departments_last || !change.deletes_department()
-        });
-        let revision = revision(session, plans, plan).await?;
-        let revision = apply(session, plan, 0..end, revision).await?;
-        match end < total {
-            true => later.push((plan, end..total, revision)),
-            false => print_done(session, plan)?,
-        }
+    if plans.is_empty() {
+        return Ok(());
     }
-    for (plan, rest, revision) in later {
-        apply(session, plan, rest, revision).await?;
-        print_done(session, plan)?;
+    // A new connection: the question may have taken long.
+    let mut client = client(session).await?;
+    let all = || plans.iter().flat_map(|plan| &plan.changes);
+    let adopted_from: HashSet<_> = all().map(|change| change.from_set.as_str()).collect();
+    let mut revisions = Vec::from_iter(plans.iter().map(|plan| plan.revision.unwrap_or(0)));
+    let total = all().count();
+    let mut done = 0;
+    for Part { plan, changes } in schedule::parts(plans) {
+        let revision = &mut revisions[plan];
+        let plan = &plans[plan];
+        if changes.start == 0
+            && adopted_from.contains(plan.name)
+            && is_empty(session, &mut client, plan.name).await?
+        {
+            *revision = 0;
+        }
+        done += changes.len();
+        let is_last = changes.end == plan.changes.len();
+        *revision = apply(session, &mut client, plan, changes, *revision).await?;
+        if is_last {
+            session.host().bar().erase();
+            print_done(session, plan)?;
+        } else {
+            session.host().bar().show("changes applied", done, total);
+        }
     }
     Ok(())
 }
 
 /// A set has no revision after other sets have adopted all its objects.
-async fn revision(
+async fn is_empty(
     session: &mut Session<'_, '_>,
-    plans: &[SetPlan<'_>],
-    plan: &SetPlan<'_>,
-) -> Result<u64, CliError> {
-    if plans
-        .iter()
-        .flat_map(|other| &other.changes)
-        .any(|change| change.from_set == plan.name)
-    {
-        let (mut client, set) = (client(session).await?, plan.name.to_owned());
-        let call = client.get_differences(request(GetDifferencesRequest {
-            set,
-            ..Default::default()
-        }));
-        if session.call(call).await?.revision == 0 {
-            return Ok(0);
-        }
-    }
-    Ok(plan.revision.unwrap_or(0))
+    client: &mut SetsClient<Channel>,
+    set: &str,
+) -> Result<bool, CliError> {
+    let call = client.get_differences(request(GetDifferencesRequest {
+        set: set.to_owned(),
+        ..Default::default()
+    }));
+    Ok(session.call(call).await?.revision == 0)
 }
 
 fn print_done(session: &mut Session<'_, '_>, plan: &SetPlan<'_>) -> Result<(), CliError> {
@@ -141,15 +147,12 @@ fn confirm(session: &mut Session<'_, '_>) -> Result<(), CliError> {
 /// Makes a part of the changes. Returns the set's new revision.
 async fn apply(
     session: &mut Session<'_, '_>,
+    client: &mut SetsClient<Channel>,
     plan: &SetPlan<'_>,
     part: Range<usize>,
     mut revision: u64,
 ) -> Result<u64, CliError> {
-    // A new connection: the question may have taken long.
-    let (mut client, steps) = (
-        client(session).await?,
-        steps::steps(&plan.changes[part.clone()]),
-    );
+    let steps = steps::steps(&plan.changes[part.clone()]);
     let total = plan.changes.len();
     let mut progress =
         (steps.len() > 1).then(|| Progress::start("changes applied", part.len() as u64, session));

@@ -6,6 +6,8 @@ mod files;
 mod list;
 mod plan;
 mod print;
+mod schedule;
+mod sorted_entries;
 mod steps;
 mod undeclared;
 mod warnings;

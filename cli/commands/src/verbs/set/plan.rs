@@ -12,7 +12,7 @@ use chancery_api::chancery::set::v1::{
 use chancery_manifest::{Declared, DeclaredSet, KINDS, Manifest, Problem, kind_name};
 use prost::Message as _;
 
-use super::{PlanFlags, client, for_each_page, steps, warnings};
+use super::{PlanFlags, client, for_each_page, schedule, steps, warnings};
 
 /// Limits of one comparison.
 const OBJECTS_MAX: usize = 5_000;
@@ -39,6 +39,8 @@ pub(super) struct SetPlan<'m> {
     pub(super) warnings: BTreeMap<String, (&'m Declared, String)>,
     /// Other sets lose or change objects, which may be in the departments that this plan deletes.
     pub(super) deletes_departments_last: bool,
+    /// Number of the calls that make the changes, each of which is atomic.
+    pub(super) steps: usize,
 }
 
 /// A change of one object.
@@ -116,6 +118,7 @@ async fn compare_all<'m>(
             agents: HashSet::new(),
             warnings: BTreeMap::new(),
             deletes_departments_last: false,
+            steps: 0,
         };
         match plan
             .compare(session, flags.adopt, &mut names, problems)
@@ -153,13 +156,11 @@ async fn compare_all<'m>(
         plan.deletes_departments_last = changing > 1;
         steps::check(session, plan, &names, problems).await?;
     }
-    // Other sets may need the departments and relationships of a set.
-    plans.sort_by_key(|plan| {
-        plan.changes
-            .first()
-            .filter(|c| c.action == Action::Create)
-            .map_or(Kind::Entry, |c| c.kind)
-    });
+    schedule::sort(&mut plans);
+    for part in schedule::parts(&plans) {
+        let plan = &mut plans[part.plan];
+        plan.steps += steps::steps(&plan.changes[part.changes]).len();
+    }
     Ok(plans)
 }
 

@@ -10,7 +10,6 @@ use chancery_manifest::{ChangedField, changed_fields, kind_name};
 use serde_json::{Value, json};
 
 use super::plan::{Change, SetPlan};
-use super::steps::steps;
 
 /// Changes of one action that are printed without `-all`.
 const SHOWN_MAX: usize = 50;
@@ -90,7 +89,7 @@ fn summary(plan: &SetPlan<'_>) -> String {
             )
         }
     }];
-    if let steps @ 2.. = steps(&plan.changes).len() {
+    if let steps @ 2.. = plan.steps {
         lines.push(format!("It takes {steps} steps, so it is not atomic: objects are created first and deleted last."));
     }
     if plan.not_adopted > 0 {
@@ -176,7 +175,7 @@ fn as_json(session: &mut Session<'_, '_>, plans: &[SetPlan<'_>]) -> Result<(), C
             "not_adopted": plan.not_adopted,
             "not_pruned": plan.not_pruned,
             "affected_agents": plan.agents.len(),
-            "steps": steps(&plan.changes).len(),
+            "steps": plan.steps,
         });
         ACTIONS
             .into_iter()
