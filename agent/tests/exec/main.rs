@@ -6,6 +6,7 @@ use std::io::{BufRead as _, BufReader, Read, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{lchown, symlink};
 use std::os::unix::net::{UnixDatagram, UnixStream};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -203,6 +204,78 @@ async fn exec_without_the_requested_identity_does_not_start_the_command() -> any
     waiting.signal(rustix::process::Signal::TERM)?;
     ensure!(waiting.exit_code()? == 143);
     ensure!(waiting.stdout.next()?.is_none(), "it started");
+    Ok(())
+}
+
+#[test]
+fn exec_with_an_invalid_spiffe_id_fails_at_once() -> anyhow::Result<()> {
+    let output = Command::new(env!("CARGO_BIN_EXE_chancery-agent"))
+        .args(["exec", "-socketPath", "/nonexistent", "-timeout", "1s"])
+        .args(["-spiffeID", "zz", "--", "true"])
+        .output()?;
+    let text = output_text(&output);
+    ensure!(!output.status.success(), "{text}");
+    ensure!(text.contains("write a whole SPIFFE ID"), "{text}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exec_inside_another_exec_passes_on_none_of_its_files() -> anyhow::Result<()> {
+    let mut host = Host::new()?;
+    host.api.renew()?;
+    let mut exec = host.command(&[], &["bash", "-c", "echo ${!SVID_*}"]);
+    let outer = ["JWT", "COMBINED", "PKCS12", "JWKS", "JWT_BUNDLE"];
+    let output = exec
+        .envs(outer.map(|name| (format!("SVID_{name}"), "/outer")))
+        .output()?;
+    assert_eq!(output_text(&output), "SVID_BUNDLE SVID_CERT SVID_KEY\n");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exec_after_ctrl_c_removes_its_files_and_ends_by_the_signal() -> anyhow::Result<()> {
+    let interrupt = rustix::process::Signal::INT;
+    let mut host = Host::new()?;
+    host.api.renew()?;
+    let mut exec = host.command(&[], &["cat"]);
+    let mut process = exec.stdin(Stdio::piped()).process_group(0).spawn()?;
+    let mut input = process.stdin.take().context("its input")?;
+    input.write_all(b"ready\n")?;
+    let mut running = Running {
+        stdout: Lines::of(process.stdout.take().context("its output")?),
+        stderr: Lines::of(std::io::empty()),
+        process,
+    };
+    running.prints("ready")?;
+    // As a terminal does.
+    let group = rustix::process::Pid::from_child(&running.process);
+    rustix::process::kill_process_group(group, interrupt)?;
+    ensure!(running.process.wait()?.signal() == Some(interrupt.as_raw()));
+    ensure!(!host.files().exists(), "files are left");
+
+    let mut waiting = host.start(&["-hint", "another"], "true")?;
+    waiting.says("it has spiffe://")?;
+    waiting.signal(interrupt)?;
+    ensure!(waiting.process.wait()?.signal() == Some(interrupt.as_raw()));
+    // Without the signal, it is an ordinary exit code.
+    ensure!(host.start(&[], "exit 130")?.exit_code()? == 130);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exec_renewal_creates_a_deleted_private_folder_again() -> anyhow::Result<()> {
+    let mut host = Host::new()?;
+    host.api.renew()?;
+    let mut running = host.start(&HANGUP, LISTENER)?;
+    running.prints("ready")?;
+    std::fs::remove_dir_all(host.files())?;
+    let pair = host.api.renew()?;
+    running.prints("notified")?;
+    ensure!(read(&host.files()) == Some(pair));
+    running.signal(rustix::process::Signal::TERM)?;
+    ensure!(running.exit_code()? == 9);
+    ensure!(!host.files().exists(), "files are left");
+    ensure!(running.stderr.next()?.is_none(), "it warned");
     Ok(())
 }
 

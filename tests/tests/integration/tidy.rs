@@ -187,6 +187,7 @@ fn unsafe_code_is_allowed_only_in_listed_modules() -> anyhow::Result<()> {
     let allow = format!("allow({})", "unsafe_code");
     let allowed = [
         "tests/pkcs11-shim/src/module.rs",
+        "agent/src/cli/exec/interrupt.rs",
         "agent/src/workload/socket_store.rs",
         "hsm/src/pkcs11/ending.rs",
         "hsm/src/pkcs11/raw.rs",

@@ -63,7 +63,7 @@ impl Child {
     ) -> io::Result<Self> {
         let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let mut command = tokio::process::Command::new(program);
-        command.args(arguments).envs(variables.clone());
+        variables.set_for(command.args(arguments));
         Ok(Self {
             process: command.kill_on_drop(true).spawn()?,
             state: State::Run,

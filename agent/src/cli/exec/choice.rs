@@ -5,6 +5,7 @@
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{anyhow, ensure};
+use chancery_identity::id::SpiffeId;
 
 use crate::cli::identities::not_among;
 
@@ -69,6 +70,16 @@ impl Choice {
         let [id, _] = self.first.get_or_init(|| names.map(str::to_owned));
         ensure!(id == names[0], withdrawn(id));
         Ok(())
+    }
+}
+
+/// Checks the value of `-spiffeID`, because `exec` would wait for an invalid one for ever.
+pub(super) fn parse_spiffe_id(text: &str) -> Result<String, String> {
+    match SpiffeId::parse(text) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(error) => Err(format!(
+            "{error}; write a whole SPIFFE ID, such as spiffe://example.org/web"
+        )),
     }
 }
 

@@ -173,7 +173,16 @@ impl PrivateFolder {
         })
     }
 
-    fn replace(&self, files: &[File]) -> anyhow::Result<()> {
+    /// False after another program has removed or replaced the folder.
+    fn is_at_its_path(&self) -> bool {
+        let id = |path: &Path| path.metadata().map(|found| (found.dev(), found.ino())).ok();
+        id(&self.path) == id(self.folder.path())
+    }
+
+    fn replace(&mut self, files: &[File]) -> anyhow::Result<()> {
+        if !self.is_at_its_path() {
+            *self = Self::open(Some(&self.path))?;
+        }
         generations::replace(self.folder.path(), 0o700, files)
             .with_context(|| self.path.display().to_string())
     }
@@ -197,7 +206,7 @@ fn create(path: &Path) -> io::Result<bool> {
 impl Drop for PrivateFolder {
     fn drop(&mut self) {
         let mut cleared = clear(self.folder.path());
-        if self.is_new {
+        if self.is_new && self.is_at_its_path() {
             cleared = cleared.and_then(|()| std::fs::remove_dir(&self.path));
         }
         if let Err(error) = cleared {
@@ -229,7 +238,7 @@ mod tests {
     fn replace_keeps_the_previous_files_readable() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("svid");
-        let folder = PrivateFolder::open(Some(&path)).expect("opens");
+        let mut folder = PrivateFolder::open(Some(&path)).expect("opens");
         folder.replace(&files("old")).expect("writes");
         let opened = path.join(CURRENT).canonicalize().expect("leads somewhere");
         folder.replace(&files("new")).expect("writes");
@@ -271,7 +280,7 @@ mod tests {
         std::os::unix::fs::symlink("other", path.join(CURRENT)).expect("links");
         assert!(refused(&path).contains("current already exists"));
         std::fs::remove_file(path.join(CURRENT)).expect("the link is still there");
-        let folder = PrivateFolder::open(Some(&path)).expect("opens");
+        let mut folder = PrivateFolder::open(Some(&path)).expect("opens");
         folder.replace(&files("a")).expect("writes");
         drop(folder);
         let left: Vec<_> = std::fs::read_dir(&path).expect("reads").collect();
@@ -282,7 +291,7 @@ mod tests {
     fn open_after_a_killed_process_removes_its_files() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("svid");
-        let folder = PrivateFolder::open(Some(&path)).expect("opens");
+        let mut folder = PrivateFolder::open(Some(&path)).expect("opens");
         folder.replace(&files("left")).expect("writes");
         // A killed process runs no destructor, and its lock is released.
         flock(&folder._lock, FlockOperation::Unlock).expect("unlocks");

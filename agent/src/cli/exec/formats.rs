@@ -13,7 +13,7 @@ use chancery_identity::x509_svid::read_validity;
 use clap::Args;
 use zeroize::Zeroizing;
 
-use super::{Variables, pkcs12};
+use super::pkcs12;
 use crate::files::{File, Owner, certificates_pem, key_pem, parse_mode, parse_name};
 
 #[derive(Args, Clone)]
@@ -81,6 +81,22 @@ pub(super) struct Formats {
     password: Zeroizing<String>,
 }
 
+/// The environment variables for the files, each with its path if that file is written.
+#[derive(Clone)]
+pub(super) struct Variables(Vec<(&'static str, Option<PathBuf>)>);
+
+impl Variables {
+    /// Also removes those without a file: an outer `exec` may have set them for another identity.
+    pub(super) fn set_for(&self, command: &mut tokio::process::Command) {
+        for (variable, path) in &self.0 {
+            match path {
+                Some(path) => command.env(variable, path),
+                None => command.env_remove(variable),
+            };
+        }
+    }
+}
+
 /// A file with a JWT-SVID.
 #[derive(Clone)]
 pub(super) struct JwtFile {
@@ -134,10 +150,10 @@ impl Formats {
         Ok(self)
     }
 
-    /// Each file with its variable.
-    fn names(&self) -> impl Iterator<Item = (&'static str, &String)> {
+    /// Each variable with the name of its file, if that is written.
+    fn files_of_variables(&self) -> [(&'static str, Option<&String>); 8] {
         let x509 = |name| (!self.no_x509).then_some(name);
-        let single = [
+        [
             ("SVID_CERT", x509(&self.cert_file)),
             ("SVID_KEY", x509(&self.key_file)),
             ("SVID_BUNDLE", x509(&self.bundle_file)),
@@ -145,17 +161,16 @@ impl Formats {
             ("SVID_PKCS12", self.pkcs12_file.as_ref()),
             ("SVID_JWKS", self.jwks_file.as_ref()),
             ("SVID_JWT_BUNDLE", self.jwt_bundle_file.as_ref()),
-        ];
-        let single = single
-            .into_iter()
-            .filter_map(|(variable, name)| Some((variable, name?)));
-        // The last value of a variable counts, so `SVID_JWT` names the first token.
-        single.chain(
-            self.jwt_files
-                .iter()
-                .rev()
-                .map(|file| ("SVID_JWT", &file.name)),
-        )
+            ("SVID_JWT", self.jwt_files.first().map(|file| &file.name)),
+        ]
+    }
+
+    /// Each file with the variable for its kind.
+    fn names(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let named = self.files_of_variables().into_iter();
+        let named = named.filter_map(|(variable, name)| Some((variable, name?)));
+        let further_tokens = self.jwt_files.iter().skip(1);
+        named.chain(further_tokens.map(|file| ("SVID_JWT", &file.name)))
     }
 
     /// The names of the files that differ between identities.
@@ -167,10 +182,9 @@ impl Formats {
     }
 
     pub(super) fn variables(&self, folder: &Path) -> Variables {
-        let paths = self
-            .names()
-            .map(|(variable, name)| (variable, folder.join(name)));
-        paths.collect()
+        let files = self.files_of_variables().into_iter();
+        let paths = files.map(|(variable, name)| (variable, name.map(|name| folder.join(name))));
+        Variables(paths.collect())
     }
 
     pub(super) fn has_x509(&self) -> bool {

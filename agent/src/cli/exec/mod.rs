@@ -11,7 +11,7 @@
 //! | `sources` | follows the Workload API and builds the files |
 //! | `platform`, `platform_token` | gets them from a server instead, for the token of a platform |
 //! | `folder`, `claim` | writes them, unless another process does so for another identity |
-//! | `child`, `descendants`, `signals`, `hangup`, `init` | runs the command |
+//! | `child`, `descendants`, `signals`, `hangup`, `init`, `interrupt` | runs the command |
 //! | `reload` | notifies other programs |
 //! | `health` | the health endpoint |
 
@@ -24,6 +24,7 @@ mod formats;
 mod hangup;
 mod health;
 mod init;
+mod interrupt;
 mod pkcs12;
 mod platform;
 mod platform_token;
@@ -51,8 +52,9 @@ use child::{Child, Exit};
 use choice::Choice;
 use claim::Credentials;
 use folder::SvidFolder;
-use formats::Formats;
+use formats::{Formats, Variables};
 use health::{Health, HealthFlags};
+use interrupt::Interrupt;
 use platform::PlatformFlags;
 use reload::{Action, Reload};
 use signals::{OnRenewal, Signals};
@@ -69,9 +71,6 @@ const RUNNING: &str = "Keeping the SVID files renewed";
 
 /// Standard error. Lines wait in memory while its reader hangs, so that renewals continue.
 static LOG: LazyLock<Option<LogFile>> = LazyLock::new(|| LogFile::standard_error().ok());
-
-/// Environment variables with the paths of the files.
-type Variables = Vec<(&'static str, PathBuf)>;
 
 #[derive(Args)]
 #[command(
@@ -95,7 +94,7 @@ pub(super) struct Exec {
     #[arg(long, value_name = "DIR", conflicts_with = "dir", value_parser = chancery_cli::not_stdout())]
     write: Option<PathBuf>,
     /// SPIFFE ID of the identity to use (default: the one that is first when exec starts)
-    #[arg(long = "spiffeID", value_name = "ID")]
+    #[arg(long = "spiffeID", value_name = "ID", value_parser = choice::parse_spiffe_id)]
     spiffe_id: Option<String>,
     /// Hint of the identity to use
     #[arg(long)]
@@ -149,13 +148,17 @@ impl Exec {
         if init::is_init() {
             return init::run().await;
         }
-        let result = self.keep_files().await;
+        let signals = Signals::listen()?;
+        let interrupt = Interrupt::listen()?;
+        let result = self.keep_files(signals).await;
         LOG.iter().for_each(LogFile::finish);
+        if let Ok(code) = result {
+            interrupt.end_if_cause_of(code).await;
+        }
         result
     }
 
-    async fn keep_files(self) -> anyhow::Result<ExitCode> {
-        let mut signals = Signals::listen()?;
+    async fn keep_files(self, mut signals: Signals) -> anyhow::Result<ExitCode> {
         let formats = self.formats.clone().prepare(self.write.is_none())?;
         let mut folder = match &self.write {
             Some(dir) => SvidFolder::shared(dir)?,

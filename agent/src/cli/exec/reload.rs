@@ -82,7 +82,7 @@ async fn run_after_renewals(action: Action, renewed: Arc<Notify>, manager: Optio
 
 async fn run(command: &str, variables: &Variables) -> anyhow::Result<()> {
     let mut shell = Command::new("sh");
-    shell.args(["-c", command]).envs(variables.clone());
+    variables.set_for(shell.args(["-c", command]));
     // Standard output belongs to the program.
     shell.stdin(Stdio::null()).stdout(io::stderr());
     let mut running = shell.kill_on_drop(true).spawn().context("cannot run sh")?;
