@@ -98,6 +98,11 @@ impl Snapshot {
         !self.is_host_locked && (missing == 0 || missing < self.of_workloads().count())
     }
 
+    /// Whether the agent has started on a locked host, so that it knows only the roots of its bundle.
+    pub(crate) fn lacks_token_keys(&self) -> bool {
+        self.is_host_locked && self.bundle.jwt_authorities.is_empty()
+    }
+
     /// Whether a missing SVID cannot be signed soon, so that workloads should not wait for it.
     pub(crate) fn is_delayed(&self, identity: &Identity) -> bool {
         self.is_signing_failing || identity.is_refused

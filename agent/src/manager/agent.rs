@@ -25,7 +25,7 @@ use chancery_client::locks::is_host_locked;
 use chancery_client::proxy::Proxy;
 use chancery_client::servers::Servers;
 use chancery_client::state::{State, Store};
-use chancery_client::tls::{Credential as _, Trust, is_stranger};
+use chancery_client::tls::{Credential as _, Trust, clock_advice, is_stranger};
 use chancery_client::used::Used;
 use chancery_conditions::catalogue::agent::{AGENT_REFUSED, CLUSTER_CALL_FAILING, HOST_LOCKED};
 use rustls::sign::CertifiedKey;
@@ -58,7 +58,7 @@ const SET_ASIDE_WAIT: Duration = Duration::from_secs(5);
 /// An error between this agent and the cluster. A retry may succeed, unless it is `Fatal`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClusterError {
-    #[error("{}: {} ({:?})", .0, .1.message(), .1.code())]
+    #[error("{}: {} ({:?}){}", .0, .1.message(), .1.code(), clock_advice(.1))]
     Call(&'static str, Status),
     #[error("cannot return with the last SVID: {} ({:?})", .0.message(), .0.code())]
     ReturnRefused(Status),
@@ -157,6 +157,7 @@ impl Agent {
         };
         let servers = Servers::new(config.servers.clone(), Some(no_roots), Proxy::of_process()?)?;
         servers.set_cluster(store.cluster());
+        servers.avoid_stolen_servers(store.members());
         let used = Arc::new(Used::load(dir));
         let started_at = environment::now();
         let restart_cache = RestartCache::open(&config);
@@ -334,6 +335,11 @@ impl Agent {
 
     pub(super) fn svid(&self) -> credentials::Svid {
         self.state().svid.clone()
+    }
+
+    /// The roots (DER) that the agent has stored.
+    pub(super) fn roots(&self) -> Vec<Vec<u8>> {
+        self.state().roots.clone()
     }
 
     /// The agent's SVID; `None` if the file on disk has an older one.

@@ -275,7 +275,13 @@ impl RegistryFollower {
         self.resume.holds.clear();
         // The SVIDs of the previous process go with their entries too, so an unlock does not bring them back.
         let known = self.registry.borrow().clone().or(saved);
-        if let Some(known) = known.filter(|known| !known.entries.is_empty()) {
+        let Some(known) = known else {
+            // Calls wait until there is a registry.
+            let empty = Registry::empty(&self.agent.config().trust_domain, self.agent.roots());
+            self.registry.send_replace(Some(Arc::new(empty)));
+            return;
+        };
+        if !known.entries.is_empty() {
             tracing::warn!("this host is locked; withdrawing all SVIDs");
             self.registry.send_replace(Some(Arc::new(Registry {
                 entries: Default::default(),
@@ -327,7 +333,7 @@ fn publish_saved(saved: &Mutex<Option<Registry>>, registry: &watch::Sender<Optio
     if let Some(saved) = lock(saved).take()
         && registry.borrow().is_none()
     {
-        tracing::warn!("no server has answered; serving the SVIDs from before the restart");
+        tracing::warn!("no server has sent the entries; serving the SVIDs from before the restart");
         registry.send_replace(Some(Arc::new(saved)));
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use chancery_api::chancery::watch::v1::{RenewalWindow, Update};
 use chancery_base::environment;
 use chancery_client::wire;
-use chancery_identity::bundle::Bundle;
+use chancery_identity::bundle::{Bundle, X509Authority};
 use chancery_identity::id::TrustDomain;
 use chancery_identity::selector::Selector;
 
@@ -35,6 +35,25 @@ pub(super) struct Registry {
 }
 
 impl Registry {
+    /// Has no entries, and a bundle with only these roots (DER).
+    pub(super) fn empty(trust_domain: &TrustDomain, roots: Vec<Vec<u8>>) -> Self {
+        let authority = |der| X509Authority::new(der, false).ok();
+        let bundle = Bundle {
+            x509_authorities: roots.into_iter().filter_map(authority).collect(),
+            ..Bundle::new(trust_domain.clone())
+        };
+        Self {
+            feed_index: 0,
+            entries: BTreeMap::new(),
+            expired: BTreeMap::new(),
+            server_time: None,
+            skipped: BTreeMap::new(),
+            bundle: Arc::new(bundle),
+            federated: BTreeMap::new(),
+            renewals: BTreeMap::new(),
+        }
+    }
+
     /// The entries with a selector of users without a mapping, as in [`Self::skipped`].
     pub(super) fn never_matching(&self, unmapped: &[Selector]) -> BTreeMap<String, String> {
         let mut found = BTreeMap::new();

@@ -12,6 +12,7 @@ use chancery_client::servers::Servers;
 use chancery_client::state::Keys;
 use chancery_conditions::catalogue::agent::SVIDS_NOT_CACHED;
 use prost::Message;
+use tokio::sync::Notify;
 use zeroize::{Zeroize as _, Zeroizing};
 
 use super::arrival::{Arrival, SavedArrival};
@@ -54,10 +55,11 @@ pub(super) struct Saved {
     pub(super) cluster_cas: Vec<Vec<u8>>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct RestartCache {
     /// `None` if the host has no suitable folder, or the agent keeps no key.
     file: Option<RestartFile>,
+    saved: Arc<Notify>,
 }
 
 /// The content of the file. The next release reads it during its upgrade, so tags keep their meaning.
@@ -108,14 +110,17 @@ impl RestartCache {
     pub(super) fn open(config: &Config) -> Self {
         // Such an agent attests at each start, which needs a server.
         if config.keys == Keys::Memory {
-            return Self { file: None };
+            return Self::default();
         }
         let file = RestartFile::open(config).inspect_err(|why| {
             let cause = format!("no folder can keep the SVIDs for a restart: {why}");
             tracing::warn!("{cause}");
             SVIDS_NOT_CACHED.raise("", cause);
         });
-        Self { file: file.ok() }
+        Self {
+            file: file.ok(),
+            ..Self::default()
+        }
     }
 
     /// `None` unless an SVID is still valid.
@@ -163,9 +168,16 @@ impl RestartCache {
         if written.is_err() {
             // It may have what was withdrawn since.
             file.remove();
+        } else {
+            self.saved.notify_one();
         }
         let cause = |error| format!("cannot save the SVIDs for a restart: {error}");
         SVIDS_NOT_CACHED.set("", written.err().map(cause));
+    }
+
+    /// Waits until [`Self::save`] has written its file. The tokens may have been deleted with the previous one.
+    pub(crate) async fn until_saved(&self) {
+        self.saved.notified().await;
     }
 
     /// Whether the file was deleted, or could not be written.

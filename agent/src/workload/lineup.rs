@@ -97,7 +97,7 @@ pub(super) fn line_up<'a>(
     let mut for_open_streams = if is_replacing { Next::Wait } else { Next::Send };
     let mut entitled = identities
         .iter()
-        .filter(|i| i.svid.is_some() || i.error.is_none());
+        .filter(|i| kind.would_use(&i.entry) && (i.svid.is_some() || i.error.is_none()));
     let lacking = entitled
         .next()
         .filter(|first| kind.lists_x509_svids() && first.svid.is_none());

@@ -28,6 +28,8 @@ pub(super) const NO_IDENTITY: &str = "no identity issued";
 pub(super) enum StreamKind {
     /// FetchX509SVID: X.509-SVIDs with their keys, and the bundles.
     X509Svids,
+    /// The same for a caller that uses only the SVID of this SPIFFE ID.
+    X509SvidsFor(String),
     /// FetchX509Bundles: CA certificates.
     X509Bundles,
     /// FetchJWTBundles: keys that verify JWT-SVIDs.
@@ -95,8 +97,13 @@ impl StreamKind {
     pub(super) fn lists_x509_svids(&self) -> bool {
         matches!(
             self,
-            Self::X509Svids | Self::DelegatedSvids | Self::BrokerSvids
+            Self::X509Svids | Self::X509SvidsFor(_) | Self::DelegatedSvids | Self::BrokerSvids
         )
+    }
+
+    /// Whether the caller would use this identity if it were the first.
+    pub(super) fn would_use(&self, entry: &Entry) -> bool {
+        !matches!(self, Self::X509SvidsFor(id) if *id != entry.spiffe_id)
     }
 
     pub(super) fn has_wit_svids(&self) -> bool {
@@ -132,7 +139,7 @@ impl StreamKind {
         allow_unauthenticated_verifiers: bool,
     ) -> Result<Option<EncodedMessage>, Refusal> {
         let needs_identity = match self {
-            Self::X509Svids => true,
+            Self::X509Svids | Self::X509SvidsFor(_) => true,
             Self::X509Bundles | Self::JwtBundles | Self::WitBundles => {
                 !allow_unauthenticated_verifiers
             }
@@ -148,7 +155,13 @@ impl StreamKind {
         };
         let jwt_bundles = |bundles| EncodedMessage::new(&api::JwtBundlesResponse { bundles });
         let message = match self {
-            Self::X509Svids | Self::BrokerSvids => {
+            // An empty message would make a verifier drop the keys that it has.
+            Self::JwtBundles | Self::WitBundles | Self::AllJwtBundles
+                if snapshot.lacks_token_keys() =>
+            {
+                return Ok(None);
+            }
+            Self::X509Svids | Self::X509SvidsFor(_) | Self::BrokerSvids => {
                 let mut response = x509_svids(snapshot, identities);
                 if response.svids.is_empty() && !identities.is_empty() {
                     return refusal_of_all(identities).map_or(Ok(None), Err);

@@ -87,6 +87,7 @@ impl SavedTokens {
             tokio::time::sleep(WRITE_PAUSE).await;
             tokio::select! {
                 changed = snapshots.changed() => if changed.is_err() { return },
+                () = self.cache.until_saved() => {}
                 Ok(()) = jwt_changes.changed() => {}
                 Ok(()) = wit_changes.changed() => {}
             }

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use chancery_api::workload as api;
 use chancery_base::environment;
+use chancery_client::workload::SPIFFE_ID_HEADER;
+use chancery_identity::id::SpiffeId;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -33,7 +35,8 @@ impl Methods for WorkloadApi {
         match request.uri().path() {
             FETCH_X509_SVID => {
                 let limit = (FETCH_X509_SVID, rates.fetch_x509_svid);
-                self.stream(request, StreamKind::X509Svids, limit).await
+                let kind = x509_kind(&request);
+                self.stream(request, kind, limit).await
             }
             FETCH_X509_BUNDLES => {
                 let limit = (FETCH_X509_BUNDLES, rates.fetch_x509_bundles);
@@ -61,6 +64,15 @@ impl Methods for WorkloadApi {
 
 type Request = http::Request<Body>;
 type Response = http::Response<Body>;
+
+/// An invalid header is ignored, as by other agents.
+fn x509_kind(request: &Request) -> StreamKind {
+    let header = request.headers().get(SPIFFE_ID_HEADER);
+    match header.and_then(|value| value.to_str().ok()) {
+        Some(id) if SpiffeId::parse(id).is_ok() => StreamKind::X509SvidsFor(id.to_owned()),
+        _ => StreamKind::X509Svids,
+    }
+}
 
 impl WorkloadApi {
     /// Serves a stream whose request is empty.
@@ -148,6 +160,11 @@ impl WorkloadApi {
             return Err(Status::invalid_argument("svid must be specified"));
         }
         let index = self.0.index()?;
+        if index.snapshot.lacks_token_keys() {
+            return Err(Status::unavailable(
+                "this host is locked, so the agent has no keys to validate tokens; try again after `chancery unlock -host`",
+            ));
+        }
         // Workloads without an identity may validate tokens of the agent's trust domain.
         let bundles = workload_bundles(
             &index.snapshot,

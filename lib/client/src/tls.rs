@@ -130,6 +130,27 @@ pub fn is_stranger(status: &tonic::Status) -> bool {
     )
 }
 
+/// What to append to the error of a call, if the server's certificate is not valid at this machine's date.
+/// Empty for other errors.
+pub fn clock_advice(status: &tonic::Status) -> &'static str {
+    let untimely = [VerifyError::Expired, VerifyError::NotYetValid].map(tls_error);
+    match untimely.iter().any(|error| has_cause(status, error)) {
+        true => {
+            "; the server's certificate is not valid at this machine's date, so check this machine's clock, \
+             then the server's"
+        }
+        false => "",
+    }
+}
+
+fn tls_error(error: VerifyError) -> rustls::Error {
+    match error {
+        VerifyError::UnknownIssuer(_) => CertificateError::UnknownIssuer.into(),
+        VerifyError::Expired => CertificateError::Expired.into(),
+        error => rustls::Error::General(error.to_string()),
+    }
+}
+
 pub(crate) fn has_cause<E: Error + PartialEq + 'static>(status: &tonic::Status, cause: &E) -> bool {
     let mut next = status.source();
     while let Some(error) = next {
@@ -187,16 +208,28 @@ pub(crate) fn verify_server(
         Purpose::Server,
         at,
     )
-    .map_err(|e| match e {
-        VerifyError::UnknownIssuer(_) => CertificateError::UnknownIssuer.into(),
-        VerifyError::Expired => CertificateError::Expired.into(),
-        e => rustls::Error::General(e.to_string()),
-    })?;
+    .map_err(tls_error)?;
     if facts.id == SpiffeId::server(&trust.trust_domain) {
         Ok(ServerCertVerified::assertion())
     } else {
         Err(rustls::Error::InvalidCertificate(
             CertificateError::ApplicationVerificationFailure,
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clock_advice_is_only_for_certificates_of_another_date() {
+        let advice = |error| {
+            let error = std::io::Error::other(tls_error(error));
+            clock_advice(&tonic::Status::from_error(error.into()))
+        };
+        assert!(advice(VerifyError::Expired).contains("this machine's clock"));
+        assert!(advice(VerifyError::NotYetValid).contains("this machine's clock"));
+        assert_eq!(advice(VerifyError::LeafIsCa), "");
     }
 }

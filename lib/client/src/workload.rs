@@ -23,9 +23,14 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::CertificateDer;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::Sleep;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Response, Status, Streaming};
 use zeroize::Zeroizing;
+
+/// Metadata of `FetchX509SVID`: the identity that the caller uses. The agent then waits for that SVID, and
+/// not for the first identity's.
+pub const SPIFFE_ID_HEADER: &str = "chancery-spiffe-id";
 
 /// Range of the pause after the first failure; it doubles up to the maximum.
 const RETRY_PAUSE_FIRST: Duration = Duration::from_millis(100);
@@ -274,7 +279,7 @@ impl Client {
 /// Follows a stream of the Workload API, also across restarts of the agent.
 pub struct Updates<T = api::X509svidResponse> {
     socket: Socket,
-    open: fn(Client) -> Opening<T>,
+    open: Box<dyn Fn(Client) -> Opening<T> + Send + Sync>,
     stream: Option<Streaming<T>>,
     pause: Option<Pin<Box<Sleep>>>,
     /// Failures since the last response.
@@ -286,8 +291,17 @@ type Opening<T> = Pin<Box<dyn Future<Output = Result<Response<Streaming<T>>, Sta
 impl Updates {
     /// Follows the X.509-SVIDs of this process. Call [`Self::next`] for each update.
     pub fn new(socket: impl Into<Socket>) -> Self {
-        Self::of(socket.into(), |mut client| {
-            let message = request(api::X509svidRequest {});
+        Self::for_id(socket.into(), None)
+    }
+
+    /// As [`Self::new`], for a caller that uses only the SVID of `spiffe_id`. See [`SPIFFE_ID_HEADER`].
+    pub fn for_id(socket: Socket, spiffe_id: Option<&str>) -> Self {
+        let header = spiffe_id.and_then(|id| id.parse::<AsciiMetadataValue>().ok());
+        Self::of(socket, move |mut client| {
+            let mut message = request(api::X509svidRequest {});
+            if let Some(id) = &header {
+                message.metadata_mut().insert(SPIFFE_ID_HEADER, id.clone());
+            }
             Box::pin(async move { client.0.fetch_x509svid(message).await })
         })
     }
@@ -314,10 +328,10 @@ impl Updates<WatchRevocationsResponse> {
 }
 
 impl<T> Updates<T> {
-    fn of(socket: Socket, open: fn(Client) -> Opening<T>) -> Self {
+    fn of(socket: Socket, open: impl Fn(Client) -> Opening<T> + Send + Sync + 'static) -> Self {
         Self {
             socket,
-            open,
+            open: Box::new(open),
             stream: None,
             pause: None,
             backoff: Backoff::new(RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX),

@@ -25,6 +25,16 @@ fn agent_run_after_a_lock_while_it_was_stopped_serves_nothing() -> anyhow::Resul
 }
 
 #[test]
+fn agent_run_on_a_locked_host_without_a_cache_answers_no_identity() -> anyhow::Result<()> {
+    run("starts_locked")
+}
+
+#[test]
+fn exec_for_the_second_identity_does_not_wait_for_an_expired_first() -> anyhow::Result<()> {
+    run("first_identity_expires")
+}
+
+#[test]
 fn entry_update_keeps_the_identities_of_a_stream() -> anyhow::Result<()> {
     run("updates")
 }

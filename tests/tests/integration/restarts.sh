@@ -80,6 +80,10 @@ tokens() {
     eventually serves /pay
     eventually grep -qF "$jwt" "$cache.tokens"
     eventually grep -qF "$wit" "$cache.tokens"
+    # systemd-logind deletes the folder when the user logs out.
+    mv "$RUNTIME_DIRECTORY/cache" "$RUNTIME_DIRECTORY/deleted"
+    eventually grep -qF "$jwt" "$cache.tokens"
+    eventually grep -qF "$wit" "$cache.tokens"
 
     stop 1
     for end in crash stop; do
@@ -122,6 +126,37 @@ locked_while_stopped() {
     run_agent web
     entry create pay "unix:uid:$UID"
     eventually learns_of_a_lock_first
+}
+
+starts_locked() {
+    join
+    run_agent web
+    entry create pay "unix:uid:$UID"
+    eventually serves /pay
+    stop web
+    rm "$(<web/chancery-agent.data/agent.cache-path)"
+    at 1 lock -host web -reason test
+    run_agent web
+    eventually refuses 'no identity' chancery-agent api fetch x509 -socketPath "$SOCKET"
+    eventually refuses host_locked chancery-agent healthcheck -socketPath "$SOCKET"
+    at 1 unlock -host web
+    eventually serves /pay
+}
+
+first_identity_expires() {
+    join
+    run_agent web
+    entry create short "unix:uid:$UID" -x509SVIDTTL 10
+    entry create long "unix:uid:$UID"
+    eventually serves '/short /long'
+    stop 1; stop web
+    run_agent web
+    eventually grep -q 'from before the restart' web.log
+    eventually serves ''
+    local write=(chancery-agent exec -socketPath "$SOCKET" -write files -once)
+    eventually "${write[@]}" -timeout 5s -spiffeID "$S/long"
+    prints "$S/long" openssl x509 -in files/svid.pem -noout -ext subjectAltName
+    refuses 'no identity within' "${write[@]}" -timeout 1s
 }
 
 own_svid_expires() {

@@ -173,6 +173,10 @@ struct Context {
 }
 
 impl Context {
+    fn x509_updates(&self) -> Updates {
+        Updates::for_id(self.socket.clone(), self.choice.spiffe_id())
+    }
+
     fn svid(&self, response: &api::X509svidResponse) -> Result<Svid, Failure> {
         let svid = self
             .choice
@@ -245,7 +249,7 @@ impl Context {
 }
 
 fn x509(context: Arc<Context>) -> Source {
-    let state = (Updates::new(context.socket.clone()), None, context);
+    let state = (context.x509_updates(), None, context);
     let parts = stream::unfold(state, async |(mut updates, mut last, context)| {
         let response = updates.next().await.map_err(Failure::from);
         let part = response.and_then(|response| context.x509(&response, &mut last));
@@ -277,7 +281,7 @@ fn jwt_bundles(context: Arc<Context>) -> Source {
 fn jwt(context: Arc<Context>, file: JwtFile) -> Source {
     let state = (
         Updates::jwt_bundles(context.socket.clone()),
-        Renewals::new(&context.socket),
+        Renewals::new(&context),
         None,
         context,
         file,
@@ -314,9 +318,9 @@ struct Renewals {
 }
 
 impl Renewals {
-    fn new(socket: &Socket) -> Self {
+    fn new(context: &Context) -> Self {
         Self {
-            updates: Updates::new(socket.clone()),
+            updates: context.x509_updates(),
             chain: None,
         }
     }
@@ -324,7 +328,7 @@ impl Renewals {
     /// Reads the first SVID. If it counted as a renewal, the program could be signalled while it starts.
     async fn start(&mut self, context: &Context) {
         if self.chain.is_none() {
-            *self = Self::new(&context.socket);
+            *self = Self::new(context);
             let first = tokio::time::timeout(CERTIFICATE_WAIT, self.read(&context.choice)).await;
             self.chain = first.ok().flatten();
         }

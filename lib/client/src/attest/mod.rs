@@ -41,7 +41,7 @@ use tonic_types::StatusExt as _;
 
 use crate::credentials::{KeyAndCsr, Svid};
 use crate::servers::{CALL, Servers};
-use crate::tls::is_stranger;
+use crate::tls::{clock_advice, is_stranger};
 use crate::wire;
 pub use attestor::{AttestorError, NoChallenges, NodeAttestor, Session};
 pub use member::Member;
@@ -53,7 +53,7 @@ const BUNDLE_BYTES_MAX: usize = 64 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum AttestError {
     /// A server refused, or none answered.
-    #[error("attestation: {} ({:?})", .0.message(), .0.code())]
+    #[error("attestation: {} ({:?}){}", .0.message(), .0.code(), clock_advice(.0))]
     Call(Status),
     /// The server attested the host, but its trust bundle is invalid.
     #[error("the server's trust bundle cannot be used: {0}")]
