@@ -7,7 +7,7 @@
 //! | [`target`], [`process`], [`members`] | the servers, their trust bundle and resource usage |
 //! | [`fleet`] | the agents: attested identities, connections, registration entries |
 //! | [`hosts`] | agents that use the client and the schedule of `chancery-agent` |
-//! | [`audit`] | checks that a run displaces no audit events |
+//! | [`audit`], [`connections`] | check that a run displaces no audit events and no real hosts |
 //! | [`pace`] | starts operations on schedule, however slow the servers are |
 //! | [`operation`] | the operations of agents and workloads |
 //! | [`subject`] | assigns the operations to clusters, or to an agent |
@@ -27,6 +27,7 @@ pub mod audit;
 pub mod capacity;
 pub mod cli;
 pub mod compare;
+pub mod connections;
 pub mod event;
 pub mod fault;
 pub mod fleet;

@@ -16,6 +16,9 @@ use crate::target::{Target, within};
 pub struct Member {
     /// Index of its cluster.
     pub cluster: usize,
+    /// Servers of that cluster, with those that reported nothing; 0 in old reports.
+    #[serde(default)]
+    pub cluster_size: usize,
     /// Name in reports.
     pub name: String,
     /// Processors that it may use.
@@ -59,9 +62,11 @@ pub async fn measure<T>(
     let result = step.await;
     let seconds = clock.elapsed().as_secs_f64();
     let last = ask(target).await.unwrap_or_default();
+    let named = target.nodes.len() + target.absent.len();
+    let cluster_size = named.max(first.len()).max(last.len());
     let members = last.into_iter().filter_map(|now| {
         let then = first.iter().find(|then| then.node_id == now.node_id)?;
-        Member::between(cluster, then, now, seconds)
+        Member::between(cluster, cluster_size, then, now, seconds)
     });
     (result, members.collect())
 }
@@ -76,8 +81,21 @@ pub(crate) async fn ask(target: &Target) -> Result<Vec<NodeReport>, Status> {
     Ok(select_ok(calls).await?.0.into_inner().nodes)
 }
 
+/// The number of servers that reported nothing, in the clusters of `members`.
+pub fn missing(members: &[Member]) -> usize {
+    let sizes = members.iter().map(|node| (node.cluster, node.cluster_size));
+    let all: usize = BTreeMap::from_iter(sizes).into_values().sum();
+    all.saturating_sub(members.len())
+}
+
 impl Member {
-    fn between(cluster: usize, first: &NodeReport, last: NodeReport, seconds: f64) -> Option<Self> {
+    fn between(
+        cluster: usize,
+        cluster_size: usize,
+        first: &NodeReport,
+        last: NodeReport,
+        seconds: f64,
+    ) -> Option<Self> {
         let (then, now) = (first.usage.as_ref()?, last.usage?);
         let id = last.node_id;
         let refused_before = |key: &str| first.connections.as_ref()?.refused.get(key).copied();
@@ -95,6 +113,7 @@ impl Member {
         });
         (then.started_at == now.started_at).then(|| Self {
             cluster,
+            cluster_size,
             name: match cluster {
                 0 => format!("node {id}"),
                 _ => format!("node {id} of cluster {}", cluster + 1),

@@ -83,6 +83,9 @@ impl Objective {
 
     /// What was measured, if that does not meet the objective.
     fn violation(&self, served: &Served) -> Option<String> {
+        if served.due == 0 {
+            return Some("no operation was due".to_owned());
+        }
         let lost = served.due.saturating_sub(served.done);
         let losses = || {
             format!(

@@ -115,6 +115,9 @@ pub(super) struct ScenarioArgs {
     /// Runs even if the servers may delete older audit events to make room for those of this run
     #[arg(long, alias = "displaceAuditEvents")]
     pub(super) displace_audit_events: bool,
+    /// Runs even if the servers may reach their limit of connections, and then refuse real hosts
+    #[arg(long, alias = "displaceHosts")]
+    pub(super) displace_hosts: bool,
 }
 
 #[derive(Args)]

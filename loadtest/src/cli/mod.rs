@@ -94,8 +94,7 @@ pub fn main(commit: Option<&str>) -> ExitCode {
     let matches = chancery_cli::with_commit(CommandLine::command(), commit)
         .get_matches_from(args::with_two_dashes());
     let line = CommandLine::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    // Each agent needs a connection. If the limit stays too low, opening one fails with a clear
-    // error.
+    // Each agent needs a connection.
     raise_open_files();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     if let Some(threads) = line.threads {
@@ -182,6 +181,7 @@ async fn measure(args: &RunArgs) -> Result<ExitCode, Failure> {
     let mut session = Session::new(&args.servers, &args.scenario, &scenario).await?;
     session.rate_given_for = args.rate.map(|_| scenario.operation);
     session.instance = instance;
+    session.check_connections(&scenario).await?;
     session.check_audit_room(&scenario).await?;
     if let (Operation::Rekey, [target]) = (scenario.operation, session.found.targets()) {
         confirm_rotation(target, args.yes).await?;
@@ -301,6 +301,7 @@ async fn capacity(args: &CapacityArgs) -> Result<ExitCode, Failure> {
     let progress = Progress::new();
     let mut session = Session::new(&args.servers, &args.scenario, &scenario).await?;
     session.rate_given_for = Some(scenario.operation);
+    session.check_connections(&scenario).await?;
     session.check_audit_room(&scenario).await?;
     let mut steps = String::new();
     let mut limits = StepLimits::default();

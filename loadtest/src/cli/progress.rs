@@ -1,5 +1,6 @@
 //! Shows progress on a terminal.
 
+use std::io::{self, Write as _};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -40,6 +41,14 @@ impl Progress {
     pub(super) fn say(&self, text: &'static str) {
         self.bar.set_position(0);
         self.bar.set_message(text);
+    }
+
+    /// Prints a line above the bar, also without a terminal.
+    pub(super) fn warn(&self, text: &str) {
+        // If standard error is closed, nobody can read the line.
+        let _ = self
+            .bar
+            .suspend(|| writeln!(io::stderr(), "warning: {text}"));
     }
 
     /// Shows the progress of a measurement of this length.

@@ -1,8 +1,11 @@
 //! Creates the fleets for one or more measurements, and always removes them.
 
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use chancery_base::lock;
+use chancery_base::process::raise_open_files;
 use chancery_base::stop_signals::StopSignals;
 use futures::future::{join_all, try_join_all};
 use tokio_util::sync::CancellationToken;
@@ -12,6 +15,7 @@ use super::progress::Progress;
 use super::servers::{Found, ServerArgs};
 use super::{FAILURE, Failure};
 use crate::audit::{AuditRisk, check_room};
+use crate::connections::{check_ports, kept_open};
 use crate::event::Event;
 use crate::fault::Fault;
 use crate::fleet::{Cleanup, Fleet};
@@ -21,7 +25,14 @@ use crate::report::{Limit, Machine, Report, Servers, Source};
 use crate::run::measure;
 use crate::scenario::{Operation, Scenario};
 use crate::subject::Subject;
+use crate::target::Target;
 use crate::verdict::Problem;
+
+/// During the set-up, the servers are asked at this interval whether it has met a limit.
+const LIMITS_INTERVAL: Duration = Duration::from_secs(5);
+/// Counts as the operations of such an interval, so that one or two delayed calls of other clients
+/// cause no warning.
+const LIMITS_OPERATIONS: u64 = 200;
 
 pub(super) struct Session {
     pub(super) found: Found,
@@ -34,6 +45,7 @@ pub(super) struct Session {
     /// Cancelled by Ctrl-C and other signals.
     pub(super) stop: CancellationToken,
     may_displace_audit_events: bool,
+    may_displace_hosts: bool,
     is_for_development: bool,
     /// The limits that the servers met during the set-up.
     limits_met: Mutex<Vec<String>>,
@@ -53,9 +65,40 @@ impl Session {
             instance: None,
             stop: CancellationToken::new(),
             may_displace_audit_events: args.displace_audit_events,
+            may_displace_hosts: args.displace_hosts,
             is_for_development: servers.are_for_development(),
             limits_met: Mutex::default(),
         })
+    }
+
+    /// Fails if this process cannot open the connections of a run. Also fails if they may fill a
+    /// server's port, unless the user has allowed that.
+    pub(super) async fn check_connections(&self, scenario: &Scenario) -> Result<(), Failure> {
+        let targets = self.found.targets();
+        let needed = kept_open(scenario).saturating_mul(targets.len() as u64);
+        let files = raise_open_files();
+        if needed >= files {
+            let text = format!(
+                "this run needs {needed} connections, but this process may open only {files} files; \
+                 raise its hard limit (`ulimit -Hn`), or divide the agents among several --instances"
+            );
+            return Err(Failure::new(FAILURE, text));
+        }
+        // Developers fill the ports of their local clusters on purpose.
+        if self.may_displace_hosts || self.is_for_development {
+            return Ok(());
+        }
+        let instances = self.instance.map_or(1, |instance| instance.count);
+        for target in targets {
+            if let Err(full) = check_ports(target, scenario, instances).await {
+                let mut text = format!("{full}. To run it anyway, add --displace-hosts");
+                if targets.len() > 1 {
+                    text = format!("{}: {text}", target.nodes[0].name);
+                }
+                return Err(Failure::new(FAILURE, text));
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a run may make the servers delete audit events, unless the user has allowed that.
@@ -114,7 +157,10 @@ impl Session {
             let tell = |what, done, of| progress.step(what, done, of);
             let fleets = clusters().map(async |(target, cleanup)| {
                 let set_up = Fleet::set_up(target, scenario, cleanup, &tell);
-                let (fleet, members) = members::measure(0, target, set_up).await;
+                let (fleet, members) = tokio::select! {
+                    measured = members::measure(0, target, set_up) => measured,
+                    never = warn_of_limit(target, progress) => match never {},
+                };
                 let limits = Limit::settings(&members, scenario.agents as u64).into_iter();
                 let limits = limits.map(|limit| format!("in the set-up: {}", limit.text()));
                 lock(&self.limits_met).extend(limits);
@@ -206,6 +252,19 @@ impl Session {
             .map(|instance| Histograms::new(instance, &source));
         Ok((report, histograms))
     }
+}
+
+/// Names the first limit that the set-up meets. The report comes too late for that: at the default
+/// rate limit, 10,000 agents need about an hour to attest.
+async fn warn_of_limit(target: &Target, progress: &Progress) -> Infallible {
+    loop {
+        let ((), members) = members::measure(0, target, tokio::time::sleep(LIMITS_INTERVAL)).await;
+        if let Some(limit) = Limit::settings(&members, LIMITS_OPERATIONS).first() {
+            progress.warn(&format!("the set-up is slowed by {}", limit.text()));
+            break;
+        }
+    }
+    std::future::pending().await
 }
 
 pub(super) fn failure(fault: &Fault, text: &dyn std::fmt::Display) -> Failure {

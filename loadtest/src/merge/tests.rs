@@ -184,7 +184,12 @@ fn limit_names_the_cause_and_whether_it_is_the_capacity() {
     check(&report, "failed operations", false);
     report.all.failed = 0;
     report.all.rate /= 2.0;
-    check(&report, "waiting", false);
+    check(&report, "waiting, as for the network", false);
+    report.servers.members[0].cluster_size = 2;
+    check(&report, "a server that failed", false);
+    let due = std::mem::take(&mut report.served.due);
+    check(&report, "no operation was due", false);
+    report.served.due = due;
     report.served.not_begun = 9;
     check(&report, "in_flight", false);
     report.servers.members[0].signing_waits = 200;
@@ -293,6 +298,25 @@ fn add_sizing_of_hosts_is_bounded_by_processors_connections_and_entries() {
             "{estimate}"
         );
     }
+}
+
+#[test]
+fn add_sizing_with_a_server_down_subtracts_no_second_one() {
+    for limits in [&[1000; 3][..], &[1000; 2]] {
+        let mut report = served_report();
+        report.scenario.api = crate::scenario::Api::Chancery;
+        report.servers.members[0].cluster_size = 3;
+        let estimate = estimate(report, limits, Limit::Other(""));
+        assert!(estimate.starts_with("at most 1600 "), "{estimate}");
+    }
+}
+
+#[test]
+fn add_sizing_of_tokens_renews_them_after_half_of_their_lifetime() {
+    let mut report = served_report();
+    report.scenario.operation = crate::scenario::Operation::Jwt;
+    let estimate = estimate(report, &[49_152], Limit::Capacity(""));
+    assert!(estimate.starts_with("at most 9000 "), "{estimate}");
 }
 
 #[test]

@@ -10,6 +10,7 @@ use super::{
     Agents, FORMAT, Failed, Latency, Machine, Point, Report, Rollout, Row, Served, Servers,
 };
 use crate::measure::{AgentShare, Shard};
+use crate::members;
 use crate::run::Outcome;
 use crate::scenario::Scenario;
 use crate::verdict::{Facts, Rate, Verdict};
@@ -155,6 +156,15 @@ fn under_way(due: u64, rate: f64, p50_ms: f64) -> f64 {
 fn warnings(source: &Source<'_>, total: &Row, curve: &[Point]) -> Vec<String> {
     let outcome = source.outcome;
     let mut warnings = source.servers.absent.clone();
+    let reported = source.servers.members.len();
+    let missing = members::missing(&source.servers.members);
+    if missing > source.servers.absent.len() {
+        warnings.push(format!(
+            "only {reported} of {} servers reported their usage; the others stopped, restarted or \
+             did not answer during the run, so check `chancery status`",
+            reported + missing
+        ));
+    }
     let late = crate::measure::quantile(&outcome.measured.all.late, 0.99);
     if late > LATE && millis(late) > total.latency.p99 / 4.0 {
         warnings.push(format!(

@@ -2,7 +2,7 @@
 
 use super::Report;
 use super::build::STARVED;
-use crate::members::Member;
+use crate::members::{Member, missing};
 
 /// Processors limit a run if they are busy for this part of the time.
 const BUSY: f64 = 0.8;
@@ -90,6 +90,8 @@ impl Report {
                 return Limit::Capacity("the processors of a node");
             } else if local_cores >= BUSY * self.machine.cores as f64 * machines as f64 {
                 "the processors of the machine that runs chancery-load; use a separate or larger one"
+            } else if due == 0 {
+                "the size of the run, in which no operation was due; use more agents or a longer duration"
             } else if has_kept_up && self.all.failed == 0 && self.verdict.problems.is_empty() {
                 match self.scenario.has_hosts() {
                     true => "the number of hosts, which were all served",
@@ -107,6 +109,8 @@ impl Report {
                 "failed operations"
             } else if members.is_empty() {
                 "unknown, because only Chancery's nodes report their usage"
+            } else if missing(members) > 0 {
+                "waiting, probably for a server that failed; no other node had busy processors"
             } else {
                 "waiting, as for the network, disks or polls; no node had busy processors"
             },

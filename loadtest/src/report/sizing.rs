@@ -7,8 +7,10 @@ use super::{Limit, Report};
 use crate::members::Member;
 use crate::scenario::{Api, Operation};
 
-/// Part of an SVID's lifetime after which agents renew it.
-const RENEWED_AFTER: f64 = 0.45;
+/// Part of an X.509-SVID's lifetime after which agents renew it.
+const X509_RENEWED_AFTER: f64 = 0.45;
+/// Part of a JWT-SVID's lifetime for which agents cache it.
+const JWT_RENEWED_AFTER: f64 = 0.5;
 /// Part of the processors that normal load may use.
 const LOAD_SHARE: f64 = 0.25;
 /// Part of the limit of connections at which servers warn.
@@ -112,19 +114,20 @@ impl Report {
     }
 
     fn bound_by_signing(&self, limit: &Limit) -> Option<Bound> {
-        let (kind, batch) = match self.scenario.operation {
-            Operation::Jwt => ("JWT-SVID", 1),
-            _ => ("X.509-SVID", self.scenario.batch),
+        let (kind, batch, renewed_after) = match self.scenario.operation {
+            Operation::Jwt => ("JWT-SVID", 1, JWT_RENEWED_AFTER),
+            _ => ("X.509-SVID", self.scenario.batch, X509_RENEWED_AFTER),
         };
         // The first operation of `steady` is `sign`.
         let rate = self.operations.first()?.rate * batch as f64;
         let ttl = self.servers.svid_lifetime_s?;
         Some(Bound {
-            hosts: rate * LOAD_SHARE * RENEWED_AFTER * ttl as f64 / self.scenario.workloads as f64,
+            hosts: rate * LOAD_SHARE * renewed_after * ttl as f64 / self.scenario.workloads as f64,
             is_exact: limit.is_capacity(),
             basis: format!(
                 "signing, if normal load is a quarter of the measured {rate:.0} SVIDs a second, \
-                 and each workload has one {kind} of {ttl} s that is renewed after 45 % of that"
+                 and each workload has one {kind} of {ttl} s that is renewed after {:.0} % of that",
+                100.0 * renewed_after
             ),
         })
     }
@@ -149,7 +152,7 @@ impl Report {
     fn bounds_by_memory(&self) -> impl Iterator<Item = Bound> {
         let memory = |node: &Member| Some(node.memory_limit_bytes as f64).filter(|b| *b > 0.0);
         let per_host = MEMORY_PER_WORKLOAD * self.scenario.workloads as f64;
-        let of_entries = self.sum_of_clusters(memory, |sizes| sizes[0] / per_host);
+        let of_entries = self.sum_of_clusters(memory, |sizes, _| sizes[0] / per_host);
         let of_connections = self.connected(|node| Some(memory(node)? / MEMORY_PER_CONNECTION));
         // A derived limit of connections already has this bound.
         let by_connections = self.bound_by_connections().map(|bound| bound.hosts);
@@ -173,7 +176,9 @@ impl Report {
 
     /// The hosts that can connect without a warning, if a node takes `limit` connections.
     fn connected(&self, limit: impl Fn(&Member) -> Option<f64>) -> Option<f64> {
-        let hosts = self.sum_of_clusters(limit, |limits| match limits {
+        let hosts = self.sum_of_clusters(limit, |limits, cluster_size| match limits {
+            // The cluster has lost a server already.
+            _ if limits.len() < cluster_size && self.has_one_connection() => limits.iter().sum(),
             [remaining @ .., _] if !remaining.is_empty() && self.has_one_connection() => {
                 remaining.iter().sum()
             }
@@ -195,23 +200,23 @@ impl Report {
         }
     }
 
-    /// `of_cluster` receives the values of a cluster's nodes in ascending order, at least one.
-    /// `None` unless every node has a value.
+    /// `of_cluster` receives the values of a cluster's nodes in ascending order, at least one, and
+    /// the size of that cluster. `None` unless every node that reported has a value.
     fn sum_of_clusters(
         &self,
         of_node: impl Fn(&Member) -> Option<f64>,
-        of_cluster: impl Fn(&[f64]) -> f64,
+        of_cluster: impl Fn(&[f64], usize) -> f64,
     ) -> Option<f64> {
         let mut clusters = BTreeMap::<_, Vec<_>>::new();
         for node in &self.servers.members {
             clusters
-                .entry(node.cluster)
+                .entry((node.cluster, node.cluster_size))
                 .or_default()
                 .push(of_node(node)?);
         }
-        let hosts = clusters.into_values().map(|mut values| {
+        let hosts = clusters.into_iter().map(|((_, size), mut values)| {
             values.sort_by(f64::total_cmp);
-            of_cluster(&values)
+            of_cluster(&values, size)
         });
         hosts.reduce(|sum, hosts| sum + hosts)
     }

@@ -1,7 +1,7 @@
 //! The scenario `hosts`, beside a real agent and through the loss of a node; the servers' limits.
 
 use std::collections::BTreeMap;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
 use anyhow::{Context as _, ensure};
@@ -142,9 +142,13 @@ async fn load_hosts_continue_without_a_node_and_size_the_cluster() -> anyhow::Re
         "{}",
         text(&output)
     );
+    // The estimate subtracts no second server. On a busy machine, a survivor may not report either.
+    let remaining = 400 * report.servers.members.len();
+    let bound = format!(" {remaining} by connections, at 80 % of the limit of 500");
     ensure!(
         report.hosts.is_some_and(|hosts| hosts <= 800)
-            && text(&output).contains("by connections, at 80 % of the limit of 500"),
+            && text(&output).contains(&bound)
+            && text(&output).contains(" of 3 servers reported their usage"),
         "{}",
         text(&output)
     );
@@ -167,6 +171,54 @@ async fn load_at_a_small_limit_of_connections_sizes_by_it_and_names_it() -> anyh
         "{}",
         text(&output)
     );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn load_that_may_fill_a_port_needs_the_flag() -> anyhow::Result<()> {
+    let cluster = cluster(1, "max_connections = 20\n")?;
+    let node = &cluster.nodes()[0];
+    let sign = |verb: &[&str], flags: &[&str]| {
+        let mut command = load(verb)?;
+        command.args(["--scenario=sign", "--duration=1s", "--set=warmup=0s"]);
+        command.args(["--set=rate=2", "--set=timeout=1m"]);
+        command.args(["--server", &node.api, "--admin-socket"]);
+        anyhow::Ok(command.arg(&node.admin_socket).args(flags).output()?)
+    };
+    let too_many = "may open 24 connections to node";
+    for verb in [&["run"][..], &["capacity", "--slo=p50=1m"]] {
+        let refused = sign(verb, &["--set=agents=24"])?;
+        check_output(&refused, 1, too_many)?;
+        check_output(&refused, 1, "its limit is 20 (api.max_connections)")?;
+        check_output(&refused, 1, "add --displace-hosts")?;
+    }
+    let instances = [
+        "--set=agents=12",
+        "--instances=2",
+        "--instance=0",
+        "--start-at=2099-01-01T00:00:00Z",
+        "--print-histograms",
+    ];
+    check_output(&sign(&["run"], &instances)?, 1, too_many)?;
+    ensure!(node.metric(|of| of.contains("/CreateJoinToken"))? == 0.0);
+
+    check_output(&sign(&["run"], &["--set=agents=2"])?, 0, "sign: ")?;
+    let forced = text(&sign(&["run"], &["--set=agents=24", "--displace-hosts"])?);
+    ensure!(forced.contains("limited in the set-up"), "{forced}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn load_with_too_few_open_files_refuses_before_the_set_up() -> anyhow::Result<()> {
+    let cluster = cluster(1, "")?;
+    let hosts = run(&cluster, "hosts", &["--set=agents=300"])?;
+    let output = Command::new("sh")
+        .args(["-c", "ulimit -n 256 && exec \"$@\"", "sh"])
+        .arg(hosts.get_program())
+        .args(hosts.get_args())
+        .output()?;
+    check_output(&output, 1, "may open only 256 files")?;
+    ensure!(cluster.nodes()[0].metric(|of| of.contains("/CreateJoinToken"))? == 0.0);
     Ok(())
 }
 

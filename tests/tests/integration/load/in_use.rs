@@ -175,3 +175,28 @@ async fn load_delayed_by_a_rate_limit_names_it() -> anyhow::Result<()> {
     ensure!(output.contains("limited by: a rate limit"), "{output}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn load_slowed_by_a_rate_limit_names_it_during_the_set_up() -> anyhow::Result<()> {
+    let rule = "[[ratelimit.rules]]\nmethods = [\"AttestAgent\"]\ncallers = [\"127.0.0.0/8\"]\nper_second = 1\n";
+    let (cluster, _host) = cluster_in_use(rule).await?;
+    let log = tempfile::NamedTempFile::new()?;
+    // The set-up would take five minutes.
+    let mut running = run(
+        &cluster,
+        "hosts",
+        &["--set=agents=300", "--set=sources=one"],
+    )?
+    .stderr(log.reopen()?)
+    .spawn()?;
+    let warned = super::eventually("the warning", LIMIT, || async {
+        let printed = std::fs::read_to_string(log.path())?;
+        Ok(printed
+            .contains("the set-up is slowed by a rate limit")
+            .then_some(()))
+    })
+    .await;
+    running.kill()?;
+    running.wait()?;
+    warned
+}
