@@ -667,7 +667,10 @@ impl Command {
             Self::CreateSwarm(command) => command.swarm.iter().any(|s| !s.secret.is_empty()),
             Self::EnrolDepartment(command) => command.replaces,
             Self::EndSignIns(command) => command.may_be_stolen,
-            Self::SetLocks(command) => command.lock.iter().any(|lock| lock.credentials_until != 0),
+            Self::SetLocks(command) => {
+                let mut locks = command.lock.iter();
+                locks.any(|lock| lock.credentials_until != 0 || !lock.set_by.is_empty())
+            }
             Self::NoteDownstreamMember(command) => !command.past_cluster_ids.is_empty(),
             Self::ReturnAgent(command) => !command.proof.lasting_key.is_empty(),
             Self::NoteChild(command) if command.succession.is_some() => true,

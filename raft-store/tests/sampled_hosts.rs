@@ -6,9 +6,9 @@ use chancery_raft_store::command::{
     RemoveStolenMember, ReportStolenServer, SetHostGroup, SetParentToken, SetPresence, Vouch,
 };
 use chancery_raft_store::model::{
-    Agent, Child, Cluster, Creator, Department, DownstreamMember, FormerEntry, HostGroup,
-    Invitation, JoinToken, Lock, Member, NameClaim, NodeToken, OwedRotation, PendingSvid, Person,
-    RetiredCluster, Rotations, Selector, SignIn,
+    Agent, Child, Cluster, Creator, Department, DownstreamMember, FormerAddress, FormerEntry,
+    HostGroup, Invitation, JoinToken, Lock, Member, NameClaim, NodeToken, OwedRotation,
+    PendingSvid, Person, RetiredCluster, Rotations, Selector, SignIn,
 };
 
 use crate::samples::{Sample, message};
@@ -129,6 +129,16 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
     };
     [
         (
+            "record-rotations-with-former-addresses",
+            message(Rotations {
+                former_addresses: vec![FormerAddress {
+                    node_id: 1,
+                    api_address: "a:1".into(),
+                }],
+                ..Rotations::default()
+            }),
+        ),
+        (
             "record-host-group",
             message(HostGroup { path: "/g".into() }),
         ),
@@ -228,6 +238,13 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             "record-lock-with-credentials",
             message(Lock {
                 credentials_until: 1,
+                ..Default::default()
+            }),
+        ),
+        (
+            "record-lock-with-set-by",
+            message(Lock {
+                set_by: vec![7],
                 ..Default::default()
             }),
         ),

@@ -24,6 +24,7 @@ fn lock(kind: i32) -> Lock {
         postponed_cutoff: None,
         closed: Vec::new(),
         credentials_until: 0,
+        set_by: Vec::new(),
     }
 }
 

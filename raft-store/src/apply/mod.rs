@@ -231,6 +231,7 @@ fn run(txn: &mut Txn<'_>, actor: Option<&Actor>, command: &Command) -> Ruling {
     let limits = &mut Confinement::of(txn, principal)?;
     limits.proposed_by(actor);
     if let Err(stop) = confine::check_admin_entry(txn, actor)
+        .and_then(|()| stolen::check_caller(txn, actor, command))
         .and_then(|()| limits.check(txn, command))
         .and_then(|()| origin::check_lock_stays(txn, limits, command))
     {

@@ -58,6 +58,10 @@ pub struct Lock {
     /// rekey until then.
     #[prost(int64, tag = "16")]
     pub credentials_until: i64,
+    /// Of a host: the row key of the sign-in that set it, or the SPIFFE ID of the program that did. Empty for the admin
+    /// socket, before feature level 25, and if several callers have set it.
+    #[prost(bytes = "vec", tag = "17")]
+    pub set_by: Vec<u8>,
 }
 
 /// What a [`Lock`] is about.
@@ -133,6 +137,11 @@ impl Lock {
                 now_ms.saturating_sub(then_ms) / 1_000
             });
         let credentials_until = self.credentials_until.max(second.credentials_until);
+        // Either caller may be the thief, who must not be able to lift the lock of the other.
+        let set_by = match self.set_by == second.set_by {
+            true => second.set_by.clone(),
+            false => Vec::new(),
+        };
         let longer = match (self.until, second.until) {
             (0, _) => self,
             (first_end, second_end @ 1..) if second_end <= first_end.saturating_add(moved) => self,
@@ -141,6 +150,7 @@ impl Lock {
         Self {
             closed,
             credentials_until,
+            set_by,
             ..longer
         }
     }

@@ -13,6 +13,16 @@ fn lock_host_ends_sign_ins_from_its_earlier_address() -> anyhow::Result<()> {
 }
 
 #[test]
+fn unlock_host_refuses_older_sign_ins_and_their_guests() -> anyhow::Result<()> {
+    run("stolen_machines.sh", "other_network")
+}
+
+#[test]
+fn lock_server_during_rotation_keeps_that_rotation_from_succeeding() -> anyhow::Result<()> {
+    run("stolen_machines.sh", "hsm_during_rotation")
+}
+
+#[test]
 fn lock_server_removes_a_member_and_replaces_the_keys() -> anyhow::Result<()> {
     run("stolen_machines.sh", "member")
 }

@@ -57,6 +57,40 @@ moved_host() {
     lacks on-the-host at 1 signin list
 }
 
+# People sign in from 127.0.0.2, through a relay. The agent never has that address, so their sign-ins outlast the lock.
+other_network() {
+    first
+    host 1 stolen ''
+    local relay="127.0.0.1:$((PORT + 6))"
+    python3 -B "$(dirname "$0")/relay.py" $((PORT + 6)) $((PORT + 3)) 127.0.0.2 >relay.log 2>&1 & PID[relay]=$!
+    eventually grep -q listening relay.log
+    at 1 invite admin alice -address "$relay" | as thief login -invitation
+    at 1 invite admin bob -address "$relay" | as bob login -invitation
+
+    as bob lock -host stolen -reason test -for 1h
+    refuses 'stays locked.*Sign in again' as thief unlock -host stolen
+    as thief invite admin accomplice -address "$relay" | as accomplice login -invitation
+    refuses 'stays locked' as accomplice unlock -host stolen
+    as bob unlock -host stolen
+
+    # A longer lock does not make the thief its author, and a shorter one changes nothing.
+    as bob lock -host stolen -reason test -for 1h
+    as thief lock -host stolen -reason longer
+    as thief lock -host stolen -reason shorter -for 1s
+    refuses 'stays locked' as thief unlock -host stolen
+    as thief host remove stolen -yes
+    prints '^host .*longer' at 1 lock list
+    local id
+    id=$(at 1 lock list -output json | grep -oE "$S/spire/agent/[^\"]*" | head -n 1)
+    # Sign-ins from the second of the lock count as older.
+    # shellcheck disable=SC2317 # eventually calls it.
+    new_person_unlocks() {
+        local name=carol$RANDOM
+        at 1 invite admin "$name" | as "$name" login -invitation && as "$name" unlock -host "$id"
+    }
+    eventually new_person_unlocks
+}
+
 # Machine 5 tries to join by the cluster secret.
 launch_with_secret() {
     local peers
@@ -112,14 +146,21 @@ member() {
     chancery-agent join -dir later-host -invitationFile line
 }
 
-# Node 2 joins through node 1, which is then stolen, and node 3 through node 2.
-shared_hsm() {
+# Sets hsm to the flags for a new token.
+create_token() {
     echo 'a PIN for tests' >pin
-    mkdir tokens stolen
+    mkdir tokens
     echo "directories.tokendir = $PWD/tokens" >hsm.conf
     export SOFTHSM2_CONF="$PWD/hsm.conf"
     softhsm2-util --init-token --free --label ca --pin "$(cat pin)" --so-pin "$(cat pin)"
-    local hsm=(-hsm "pkcs11:token=ca?module-path=$MODULE" -pinFile pin)
+    hsm=(-hsm "pkcs11:token=ca?module-path=$MODULE" -pinFile pin)
+}
+
+# Node 2 joins through node 1, which is then stolen, and node 3 through node 2.
+shared_hsm() {
+    local hsm
+    create_token
+    mkdir stolen
     local lock=(at 2 lock -server 1 -reason test) rotate=(at 2 rotate -compromised -force -wait 1s)
     is_trusted() { openssl verify -CAfile <(at 2 bundle show) stolen/svid.pem; }
     first "${hsm[@]}"
@@ -143,6 +184,21 @@ shared_hsm() {
     fails is_trusted
     eventually lacks stolen_server at 2 cluster status -output json
     at 3 x509 mint -spiffeID "$S/after"
+}
+
+# The stolen server knows the PIN, so it has the new keys of the rotation that was running.
+hsm_during_rotation() {
+    local hsm id
+    create_token
+    first "${hsm[@]}"
+    at 1 invite server | set_up 2 join "${hsm[@]}"
+    start 2
+    refuses 'may still be trusted' at 1 rotate -compromised -wait 0s
+    id=$(rotation_id)
+
+    refuses 'changed the PIN' at 1 lock -server 2 -reason test
+    refuses 'may have the new keys.*changed the PIN' at 1 rotate -compromised -resume "$id" -force -wait 1s
+    prints 'x509: done' at 1 rotate -compromised -pinChanged -force -wait 1s
 }
 
 department_member() {

@@ -134,6 +134,7 @@ impl ChangeEvent {
             enforce_at: 0,
             repeat_at: self.number("repeat_at"),
             credentials_until: self.number("credentials_until"),
+            set_by: Vec::new(),
             origin_ms: None,
             postponed_cutoff: self.values()["postponed_cutoff"].as_i64(),
             closed: self.texts("closed").filter_map(Origin::parse).collect(),

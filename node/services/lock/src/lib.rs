@@ -10,6 +10,7 @@
 //! | `swarm_users` | revokes the agents of swarms that act for a locked person |
 //! | `minted` | revokes the agents of swarms that a locked minter has minted |
 //! | `machine` | the sign-ins and hosts at the address of a stolen machine |
+//! | `unlock` | who may lift the lock of a host |
 //! | `mesh` | waits for the policy of Istio meshes, and reports what it does |
 //! | `people` | the guests that end with a lock, and people of the same name |
 //! | `server` | shuts out a stolen server |
@@ -48,6 +49,7 @@ mod server;
 mod similar;
 mod swarm_users;
 mod target;
+mod unlock;
 mod upkeep;
 
 use std::collections::BTreeSet;
@@ -153,6 +155,7 @@ impl Locks for LocksService {
             target,
             reason: asked.reason.clone(),
             created_by: actor.id.clone(),
+            set_by: unlock::set_by(&self.state.local(), kind, actor),
             until: seconds.map_or(0, |seconds| now.unix_seconds() + i64::from(seconds)),
             ..Lock::default()
         };
@@ -226,6 +229,13 @@ impl Locks for LocksService {
         let (kind, target) = self.target(&sight, request.get_ref().target.as_ref())?;
         let locks = stored(&self.state.local(), &sight, kind, &target);
         let not_locked = format!("{target} is not locked; see `chancery lock list`");
+        if kind == LockKind::Host {
+            // The command must not be on its way when a lock is set that nobody has checked.
+            if locks.is_empty() {
+                return Err(Status::not_found(not_locked));
+            }
+            unlock::check(&self.state.local(), &sight, &target, actor)?;
+        }
         let command = Command::LiftLocks(LiftLocks {
             kind: kind.into(),
             target: target.clone(),
@@ -271,11 +281,13 @@ impl Locks for LocksService {
 
 impl LocksService {
     async fn lock_host(&self, call: &Call<'_>, agent_path: &str) -> Result<api::Effect, Status> {
+        let set_by = unlock::set_by(&self.state.local(), LockKind::Host, call.actor);
         let lock = Lock {
             kind: LockKind::Host.into(),
             target: self.state.local().spiffe_id(agent_path),
             reason: call.reason.to_owned(),
             created_by: call.actor.id.clone(),
+            set_by,
             ..Lock::default()
         };
         Ok(self

@@ -123,7 +123,7 @@ impl LocksService {
         });
         if others.len() < count && call.responds_everywhere {
             effect.remaining.push(remaining(
-                "Sign-ins from other addresses than the host's. One that was made on this host over another network, such as a VPN, could lift the lock. To see the addresses of sign-ins:".to_owned(),
+                "Sign-ins from other addresses than the host's. One that was made on this host over another network, such as a VPN, cannot lift the lock, but keeps its other rights. To see the addresses of sign-ins:".to_owned(),
                 &["signin", "list"],
             ));
         }
