@@ -9,7 +9,9 @@ use chancery_api::chancery::lock::v1 as api;
 use chancery_common_services::status;
 use chancery_department::sight::Sight;
 use chancery_raft_store::command::{BeginRotation, RemoveStolenMember};
-use chancery_raft_store::model::{AuthorityStatus, Member, Rotations};
+use chancery_raft_store::model::{
+    AuthorityStatus, ConfirmedServer, Member, Rotations, RunningTime,
+};
 use chancery_raft_store::{Actor, Command, Directory, Refusal};
 use tokio::sync::watch;
 use tonic::Status;
@@ -59,21 +61,18 @@ impl Incident<'_> {
         if let Some(address) = address_of(stolen.as_deref()).await {
             self.lock_host_at(address).await;
         }
-        let suspects = suspects(&service.state.local(), node_id, me, service);
+        // A remote caller may have reached any server, also the thief's.
+        let called = if self.call.actor.is_local() { me } else { 0 };
+        let now = service.state.cluster_time().running();
+        let suspects = suspects(&service.state.local(), node_id, called, now);
         let unconfirmed = self.suspect(suspects);
         if self.may_administer {
             let rotations = service.state.local().rotations().clone();
-            let mut others = service.state.local().members_that_confirm(me);
-            others.retain(|other| *other != node_id);
-            self.response.failures.extend(others.first().map(|other| format!(
-                "The thief may have added node {me}, which you have called, so it confirms no server. Repeat the command on node {other}"
-            )));
             let is_confirmed = |member: &Member| {
                 let id = member.node_id;
                 id != node_id
                     && !rotations.stolen_nodes.contains(&id)
                     && !unconfirmed.contains(&id.to_string())
-                    && (others.is_empty() || !rotations.holds_back(member))
             };
             let rotation = service.rotation(
                 self.call.actor,
@@ -159,33 +158,28 @@ impl Incident<'_> {
 }
 
 /// The members that have joined through the stolen one, or that `rotate -compromised` would ask about. A repeat asks
-/// only about those that nobody has confirmed yet.
+/// only about those that nobody has confirmed yet. `called` is the member whose admin socket the caller uses, or 0.
 fn suspects(
     directory: &Directory,
     stolen: u64,
-    me: u64,
-    service: &LocksService,
+    called: u64,
+    now: RunningTime,
 ) -> Vec<api::Suspect> {
     let links = Vec::from_iter(
         directory
             .members()
             .map(|member| (member.node_id, member.joined_through)),
     );
-    let (through, now) = (
-        joined_through(stolen, &links),
-        service.state.cluster_time().running(),
-    );
+    let through = joined_through(stolen, &links);
     let rotations = directory.rotations();
     let is_repeat = rotations.stolen_nodes.contains(&stolen);
     let is_suspect = |member: &Member| {
         let id = member.node_id;
-        let is_in_doubt = match rotations.is_theft_unresolved() {
-            true => rotations.holds_back(member),
-            false => member.needs_confirmation(me, now),
-        };
-        ![stolen, me].contains(&id)
+        // Earlier confirmations may be the thief's.
+        let is_in_doubt = through.contains(&id) || member.needs_confirmation(called, now);
+        ![stolen, called].contains(&id)
             && !rotations.stolen_nodes.contains(&id)
-            && (is_in_doubt || !is_repeat && through.contains(&id))
+            && (rotations.holds_back(member) || !is_repeat && is_in_doubt)
     };
     let suspect = |member: &Member| api::Suspect {
         id: member.node_id.to_string(),
@@ -284,6 +278,9 @@ async fn obey(service: &LocksService, verdicts: &[ServerVerdict]) -> Result<(), 
         incident.remove(node_id, rotation.clone()).await?;
     }
     // The parent's administrator may confirm further servers later, or force the rotation.
+    if let Some(confirmation) = owed_confirmation(service, &actor, &confirmed) {
+        service.state.write(&actor, confirmation).await?;
+    }
     let resumption = {
         let directory = service.state.local();
         let open = directory
@@ -312,6 +309,31 @@ async fn obey(service: &LocksService, verdicts: &[ServerVerdict]) -> Result<(), 
             .await?;
     }
     Ok(())
+}
+
+/// The command that gives the parent's later confirmations to a rotation that has not begun.
+fn owed_confirmation(
+    service: &LocksService,
+    parent: &Actor,
+    confirmed: &BTreeSet<u64>,
+) -> Option<Command> {
+    let directory = service.state.local();
+    let rotations = directory.rotations();
+    let owed = rotations.owed.as_ref()?;
+    let news = directory
+        .members()
+        .filter(|member| confirmed.contains(&member.node_id) && rotations.holds_back(member));
+    let mut rotation = owed.begin.clone();
+    rotation
+        .confirmed
+        .extend(news.map(|member| ConfirmedServer::of(member)));
+    let is_needed = rotation != owed.begin && rotation.actor.as_ref() == Some(parent);
+    let node_id = *rotations.stolen_nodes.last().filter(|_| is_needed)?;
+    Some(Command::RemoveStolenMember(RemoveStolenMember {
+        node_id,
+        rotation,
+        ..Default::default()
+    }))
 }
 
 /// A node that has left already still has the keys. Once the list of stolen nodes is full, it may have dropped this one.
