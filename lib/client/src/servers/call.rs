@@ -14,6 +14,7 @@ use tonic_types::StatusExt as _;
 
 use super::balancer::{CallTicket, Outcome};
 use super::cluster::OtherCluster;
+use super::stolen::StolenServer;
 use super::{Address, Servers, Shared, lock};
 use crate::tls::{has_cause, is_stranger};
 use crate::wire;
@@ -143,11 +144,7 @@ impl<'a> Call<'a> {
                         }
                         continue;
                     }
-                    None => {
-                        let no_server =
-                            || Status::unavailable("no server is known, or all are busy");
-                        return Err(self.last.take().unwrap_or_else(no_server));
-                    }
+                    None => return Err(self.last.take().unwrap_or_else(|| no_server(shared))),
                 }
             }
             let ended = tokio::time::timeout(hedge_delay, in_flight.next()).await;
@@ -193,6 +190,9 @@ impl<'a> Call<'a> {
                 }
                 outcome => outcome,
             };
+            if matches!(outcome, Outcome::Busy(_)) {
+                status.message().clone_into(&mut lock(&shared.pause_reason));
+            }
             call.end(outcome);
             if outcome == Outcome::Answered {
                 if self.policy != RefusalPolicy::AskOthers || in_flight.is_empty() {
@@ -217,9 +217,11 @@ impl<'a> Call<'a> {
     }
 
     /// Keeps the more specific error: refusals first, and an untrusted certificate only if there is
-    /// nothing else. Servers of other clusters count even less, or they would prevent a rebootstrap.
+    /// nothing else. Stolen servers and those of other clusters count even less, or they would prevent a rebootstrap.
     fn keep_error(&mut self, status: Status) {
-        let rank = |status: &Status| (!has_cause(status, &OtherCluster), !is_stranger(status));
+        let is_unwanted =
+            |status: &Status| has_cause(status, &OtherCluster) || has_cause(status, &StolenServer);
+        let rank = |status: &Status| (!is_unwanted(status), !is_stranger(status));
         let is_more_specific = self.last.as_ref().is_none_or(|last| {
             outcome_of(last) != Outcome::Answered && rank(&status) >= rank(last)
         });
@@ -236,6 +238,17 @@ impl<'a> Call<'a> {
             }
         }
     }
+}
+
+/// The error of a call that was sent to no node.
+fn no_server(shared: &Shared) -> Status {
+    if lock(&shared.nodes).is_empty() {
+        return Status::unavailable(
+            "no server's address is known; check the configured servers, and that their names resolve",
+        );
+    }
+    let reason = lock(&shared.pause_reason);
+    Status::unavailable(format!("all servers are busy; the last one said: {reason}"))
 }
 
 /// A call to one node. Dropping it records the result.

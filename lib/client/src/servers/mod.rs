@@ -7,7 +7,8 @@
 //! An agent's calls use the node that it [watches](crate::watch), as long as that node is a good choice.
 //!
 //! `balancer` selects the node, `call` sends a call, `names` resolves addresses, `locate` finds
-//! the region and the distance of each node, and `dial` connects, through a proxy if there is one.
+//! the region and the distance of each node, `dial` connects, through a proxy if there is one, and
+//! `stolen` refuses a server that the others have shut out.
 
 mod address;
 mod balancer;
@@ -17,6 +18,7 @@ pub mod cluster;
 mod dial;
 mod locate;
 mod names;
+mod stolen;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,6 +45,7 @@ use balancer::{Balancer, CallTicket, Location, Outcome, Preference};
 use call::{Call, RefusalPolicy};
 use dial::Connections;
 use names::Names;
+use stolen::Thefts;
 
 /// Interval of DNS lookups.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
@@ -82,6 +85,9 @@ struct Shared {
     called: watch::Sender<Option<Address>>,
     /// A node has presented a certificate of an unknown root.
     unknown_root_seen: AtomicBool,
+    /// The error with which a node last requested a pause.
+    pause_reason: Mutex<String>,
+    thefts: Thefts,
 }
 
 impl Servers {
@@ -106,7 +112,10 @@ impl Servers {
             locations: watch::Sender::new(()),
             called: watch::Sender::new(None),
             unknown_root_seen: AtomicBool::new(false),
+            pause_reason: Mutex::default(),
+            thefts: Thefts::default(),
         });
+        shared.thefts.set_trust(trust.as_ref());
         shared.update_nodes();
         let connections = shared.connections(client_config(trust, None)?);
         let mut lookups = JoinSet::new();
@@ -133,6 +142,7 @@ impl Servers {
     /// # Errors
     /// As [`Self::new`].
     pub fn as_nobody(&self, trust: Option<Trust>) -> Result<Self, rustls::Error> {
+        self.shared.thefts.set_trust(trust.as_ref());
         let connections = self.shared.connections(client_config(trust, None)?);
         Ok(Self {
             shared: Arc::clone(&self.shared),
@@ -158,6 +168,7 @@ impl Servers {
         trust: Trust,
         identity: &impl Credential,
     ) -> Result<(), rustls::Error> {
+        self.shared.thefts.set_trust(Some(&trust));
         let config = config_with_key(Some(trust), Some(identity.certified_key()?))?;
         // All connections are opened again anyway, so this evens the load at no cost.
         lock(&self.shared.nodes).choose_next_watched(Instant::now(), random_below);
@@ -171,6 +182,7 @@ impl Servers {
     /// # Errors
     /// The identity is invalid.
     pub fn trust(&self, trust: Trust, identity: &impl Credential) -> Result<(), rustls::Error> {
+        self.shared.thefts.set_trust(Some(&trust));
         let config = config_with_key(Some(trust), Some(identity.certified_key()?))?;
         lock(&self.connections).set_config(config);
         Ok(())
@@ -184,6 +196,7 @@ impl Servers {
     /// Sets the members of the cluster, voters and learners, each as `host:port`. The configured
     /// servers are used only if no member is available.
     pub fn set_members(&self, members: Vec<String>) {
+        self.shared.thefts.set_members(&members);
         if lock(&self.shared.names).set_members(members) {
             self.shared.update_nodes();
             self.shared.failed.notify_one();
@@ -287,6 +300,7 @@ impl Servers {
 
     /// Records a heartbeat of the watched node, and closes idle connections to the others.
     pub(crate) fn note_heartbeat(&self, address: &Address, is_impaired: bool) {
+        self.shared.thefts.note_heartbeat();
         let mut nodes = lock(&self.shared.nodes);
         nodes.note_heartbeat(address, is_impaired);
         report_region(&nodes);

@@ -148,6 +148,20 @@ async fn call_once_slowly_with_a_hanging_node_asks_the_next_only_after_the_long_
     );
 }
 
+#[tokio::test]
+async fn call_while_all_nodes_pause_repeats_their_reason() {
+    let servers = servers(&NODES);
+    let details = ErrorDetails::with_retry_info(Some(Duration::from_secs(60)));
+    let full = Status::with_error_details(Code::ResourceExhausted, "the port is full", details);
+    let results = [Some(Err(full))];
+    for expected_tries in [NODES.len(), 0] {
+        let (answer, tries_made, _) = tries(&servers, RefusalPolicy::Final, &results).await;
+        let status = answer.expect_err("all are full");
+        assert!(status.message().ends_with("the port is full"), "{status}");
+        assert_eq!(tries_made, expected_tries);
+    }
+}
+
 #[test]
 fn outcome_with_a_retry_delay_is_busy() {
     let pause = Duration::from_millis(1_500);
