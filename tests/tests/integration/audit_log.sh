@@ -2,7 +2,7 @@
 # The scenarios of audit/scenarios.rs. Those with small disks need root, and a mount namespace of their own.
 # shellcheck disable=SC2119 # The flags of first are optional.
 set -u
-case $1 in *_disk*) [ -n "${HAS_OWN_MOUNTS:-}" ] || HAS_OWN_MOUNTS=1 exec unshare --mount bash "$0" "$@" ;; esac
+case $1 in *_full_disk*) [ -n "${HAS_OWN_MOUNTS:-}" ] || HAS_OWN_MOUNTS=1 exec unshare --mount bash "$0" "$@" ;; esac
 # shellcheck source=tests/tests/integration/scenario.sh
 . "$(dirname "$0")/scenario.sh"
 
