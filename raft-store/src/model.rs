@@ -27,8 +27,8 @@ mod set;
 mod shared;
 mod svid_values;
 mod swarm;
-mod theft;
 mod text;
+mod theft;
 mod time;
 
 pub use self::access::{Binding, Right, Rights, Role, SignIn};
