@@ -15,12 +15,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// How often the members are compared.
-const INTERVAL: Duration = Duration::from_millis(500);
-/// A member that missed fewer checks in a row was only slow, and has kept its streams.
-const MISSED_CHECKS_MIN: u64 = 2;
+const INTERVAL_MS: u64 = 500;
+/// Agents leave a node that has been silent for this long. A member that answers again sooner was only slow, and has
+/// kept its streams. Ending all streams of the other nodes would make an overloaded cluster slower still.
+const LEFT_AFTER_MS: u64 = 8_000;
 /// Members that answer for the first time during this many checks were there before this node.
 const STARTING_CHECKS: u64 = 20;
-/// A member has restarted if its uptime falls by more than this.
+/// An answer can be this much older than the check that sees it.
 const REORDERED_MS_MAX: u64 = 2_000;
 /// Time for the member to catch up and open its port before the first stream ends.
 const DELAY: Duration = Duration::from_secs(5);
@@ -50,7 +51,8 @@ impl Rebalance {
         let rebalance = Self {
             windows: windows.clone(),
         };
-        let mut checks = environment::ticks(&**state.consensus().clock(), INTERVAL);
+        let interval = Duration::from_millis(INTERVAL_MS);
+        let mut checks = environment::ticks(&**state.consensus().clock(), interval);
         tokio::spawn(async move {
             let mut returns = Returns::default();
             loop {
@@ -117,13 +119,18 @@ struct Returns {
 }
 
 impl Returns {
-    /// Whether one of the members that answer now has returned or joined.
+    /// Whether one of the members that answer now has returned or joined. Check their uptimes first.
     fn check(&mut self, answering: Vec<u64>) -> bool {
         self.checks += 1;
         let mut has_returned = false;
         for id in answering {
             has_returned |= match self.answered_at.insert(id, self.checks) {
-                Some(before) => self.checks - before > MISSED_CHECKS_MIN,
+                Some(before) => {
+                    let absent_ms = (self.checks - before - 1) * INTERVAL_MS;
+                    let is_new = |uptime: &u64| *uptime <= absent_ms + REORDERED_MS_MAX;
+                    absent_ms >= LEFT_AFTER_MS
+                        || (absent_ms > 0 && self.uptimes.get(&id).is_some_and(is_new))
+                }
                 None => self.checks > STARTING_CHECKS,
             };
         }
@@ -178,9 +185,23 @@ mod tests {
             !check(&[1]) && !check(&[1, 2]),
             "this node has just started"
         );
-        assert!(!check(&[1]) && !check(&[1, 2]), "it was only slow");
-        assert!(!check(&[1]) && !check(&[1]) && check(&[1, 2]));
+        let left_after = LEFT_AFTER_MS / INTERVAL_MS;
+        assert!((1..left_after).all(|_| !check(&[1])));
+        assert!(!check(&[1, 2]), "it was only slow");
+        assert!((0..left_after).all(|_| !check(&[1])));
+        assert!(check(&[1, 2]));
         assert!((0..STARTING_CHECKS).all(|_| !check(&[1, 2])));
         assert!(check(&[1, 2, 3]));
+    }
+
+    #[test]
+    fn check_after_a_short_absence_reports_only_a_member_that_has_started_meanwhile() {
+        for (before, after, expected) in [(1_000, 1_500, true), (60_000, 63_000, false)] {
+            let mut returns = Returns::default();
+            assert!(!returns.check_uptimes(vec![(2, before)]) && !returns.check(vec![1, 2]));
+            assert!((0..5).all(|_| !returns.check(vec![1])));
+            assert!(!returns.check_uptimes(vec![(2, after)]));
+            assert_eq!(returns.check(vec![1, 2]), expected);
+        }
     }
 }
