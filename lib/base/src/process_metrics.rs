@@ -5,11 +5,16 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Names and current values. A value that the system does not show is left out.
 pub fn read() -> impl Iterator<Item = (&'static str, f64)> {
+    let open = std::fs::read_dir("/proc/self/fd").map(Iterator::count).ok();
+    let open = open.and_then(|open| u32::try_from(open).ok());
+    read_without_open_files().chain(open.map(|open| ("process_open_fds", open.into())))
+}
+
+/// The same without `process_open_fds`. Counting takes about a microsecond for each file, and every connection is one.
+pub fn read_without_open_files() -> impl Iterator<Item = (&'static str, f64)> {
     let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
     let stat = read("/proc/self/stat");
     let status = read("/proc/self/status");
-    let open = std::fs::read_dir("/proc/self/fd").map(Iterator::count).ok();
-    let open = open.and_then(|open| u32::try_from(open).ok());
     let started = (|| {
         let since_boot = stat_field(&stat, 22)? / TICKS_PER_SECOND;
         Some(value_after(&read("/proc/stat"), "btime")? + since_boot)
@@ -19,7 +24,6 @@ pub fn read() -> impl Iterator<Item = (&'static str, f64)> {
     let files_max = value_after(&read("/proc/self/limits"), "Max open files");
     [
         ("process_cpu_seconds_total", cpu),
-        ("process_open_fds", open.map(f64::from)),
         ("process_max_fds", files_max),
         ("process_resident_memory_bytes", kib("VmRSS:")),
         ("process_virtual_memory_bytes", kib("VmSize:")),

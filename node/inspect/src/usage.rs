@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use chancery_api::chancery::inspect::v1::Usage;
+use chancery_base::process_metrics;
 
 pub(crate) fn own() -> Usage {
-    let metrics: BTreeMap<_, _> = chancery_base::process_metrics::read().collect();
+    let metrics: BTreeMap<_, _> = process_metrics::read_without_open_files().collect();
     let metric = |name| metrics.get(name).copied().unwrap_or_default();
     let totals = chancery_telemetry::activity::totals();
     Usage {
