@@ -149,6 +149,11 @@ impl<'a> Call<'a> {
             }
             let ended = tokio::time::timeout(hedge_delay, in_flight.next()).await;
             let Ok(Some((call, answer))) = ended else {
+                // Another connection would wait for the same answers, and its handshake would delay them.
+                if shared.thefts.is_asking() {
+                    ask_another = false;
+                    continue;
+                }
                 let unanswered = self.unanswered.iter();
                 let unanswered: Vec<_> = unanswered.map(|(address, _)| address.clone()).collect();
                 if shared.pick(&self.asked).is_some() {

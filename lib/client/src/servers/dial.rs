@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -12,10 +13,12 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use super::{Address, Shared};
+use super::{Address, CALL, Shared};
 
-/// Time limit for a connection, TLS handshake included.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for a connection, TLS handshake included. See [`Shared::connect_timeout`].
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time limit doubles after so many connections without a success.
+const ATTEMPTS_PER_DOUBLING: u32 = 3;
 /// Interval of HTTP/2 pings while a node is silent and calls are open. SPIRE's servers close a
 /// connection at the fourth ping, and no call lasts longer. With the timeout, an agent leaves a node that
 /// hangs within 8 s, so that changes still reach its workloads within 10 s. The heartbeats of a
@@ -110,12 +113,14 @@ fn dial(
     shared: &Arc<Shared>,
     purpose: Purpose,
 ) -> Channel {
+    let endpoint = endpoint().connect_timeout(shared.connect_timeout());
     let (address, shared) = (address.clone(), Arc::clone(shared));
     let config = Arc::clone(config);
     let connector = tower::service_fn(move |_: Uri| {
         let (address, shared) = (address.clone(), Arc::clone(&shared));
         let config = config.load_full();
         async move {
+            shared.connect_attempts.fetch_add(1, Relaxed);
             let stream = connect(&address, &shared).await?;
             let stream = handshake(stream, &address, config, &shared)
                 .await
@@ -124,10 +129,22 @@ fn dial(
             if purpose == Purpose::Calls {
                 shared.refuse_stolen(&address).await?;
             }
+            shared.connect_attempts.store(0, Relaxed);
             Ok::<_, std::io::Error>(TokioIo::new(stream))
         }
     });
-    endpoint().connect_with_connector_lazy(connector)
+    endpoint.connect_with_connector_lazy(connector)
+}
+
+impl Shared {
+    /// The time limit of the next connection. It grows while no connection succeeds. When a fleet reconnects, the
+    /// servers' queues of handshakes are long. A client that gave up early would lose its place, and the servers
+    /// would spend their time on connections that nobody waits for.
+    pub(super) fn connect_timeout(&self) -> Duration {
+        let doublings = self.connect_attempts.load(Relaxed) / ATTEMPTS_PER_DOUBLING;
+        let factor = 2_u32.saturating_pow(doublings);
+        CONNECT_TIMEOUT.saturating_mul(factor).min(CALL)
+    }
 }
 
 /// A connection to a server that may be stolen. It reports no conditions, and closes when it is dropped.
@@ -145,12 +162,12 @@ pub(super) fn dial_unchecked(
             Ok::<_, std::io::Error>(TokioIo::new(stream))
         }
     });
-    endpoint().connect_with_connector_lazy(connector)
+    let endpoint = endpoint().connect_timeout(CONNECT_TIMEOUT);
+    endpoint.connect_with_connector_lazy(connector)
 }
 
 fn endpoint() -> Endpoint {
     Endpoint::from_static("http://server")
-        .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
 }

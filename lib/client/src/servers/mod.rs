@@ -21,7 +21,7 @@ mod names;
 mod stolen;
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -85,6 +85,8 @@ struct Shared {
     called: watch::Sender<Option<Address>>,
     /// A node has presented a certificate of an unknown root.
     unknown_root_seen: AtomicBool,
+    /// Connections that were begun since the last successful one, or the last heartbeat.
+    connect_attempts: AtomicU32,
     /// The error with which a node last requested a pause.
     pause_reason: Mutex<String>,
     thefts: Thefts,
@@ -112,6 +114,7 @@ impl Servers {
             locations: watch::Sender::new(()),
             called: watch::Sender::new(None),
             unknown_root_seen: AtomicBool::new(false),
+            connect_attempts: AtomicU32::new(0),
             pause_reason: Mutex::default(),
             thefts: Thefts::default(),
         });
@@ -301,6 +304,7 @@ impl Servers {
     /// Records a heartbeat of the watched node, and closes idle connections to the others.
     pub(crate) fn note_heartbeat(&self, address: &Address, is_impaired: bool) {
         self.shared.thefts.note_heartbeat();
+        self.shared.connect_attempts.store(0, Ordering::Relaxed);
         let mut nodes = lock(&self.shared.nodes);
         nodes.note_heartbeat(address, is_impaired);
         report_region(&nodes);

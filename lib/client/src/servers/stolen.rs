@@ -87,6 +87,12 @@ impl Servers {
         let mut state = lock(&self.shared.thefts.state);
         (state.is_enabled, state.members) = (true, members);
     }
+
+    /// Behaves as if the servers had just named no stolen one. So a simulated host starts like one that has run for days.
+    #[doc(hidden)]
+    pub fn assume_no_stolen_servers(&self) {
+        lock(&self.shared.thefts.state).valid_until = SystemClock.boottime() + VALID_FOR;
+    }
 }
 
 impl Thefts {
@@ -113,6 +119,11 @@ impl Thefts {
         if now < state.valid_until {
             state.valid_until = now + VALID_FOR;
         }
+    }
+
+    /// Whether new connections wait for the answers of the servers.
+    pub(super) fn is_asking(&self) -> bool {
+        self.asking.try_lock().is_err()
     }
 
     fn must_ask(&self) -> bool {
@@ -299,6 +310,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::proxy::Proxy;
 
     fn name(node: u8) -> String {
         format!("10.0.0.{node}:1")
@@ -390,6 +402,23 @@ mod tests {
         ];
         let expected = BTreeSet::from([alias(2), alias(3)]);
         assert_eq!(decide(&names, &answers).addresses, expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn call_is_hedged_only_after_the_servers_have_been_asked() {
+        let names = (1..=3).map(name).collect();
+        let servers = Servers::new(names, None, Proxy::default()).expect("is configured");
+        let asking = servers.shared.thefts.asking.lock().await;
+        let attempts = std::cell::Cell::new(0);
+        let mut call = std::pin::pin!(servers.call(|_| {
+            attempts.set(attempts.get() + 1);
+            std::future::pending::<Result<(), tonic::Status>>()
+        }));
+        assert!(timeout(ANSWER_TIMEOUT, &mut call).await.is_err());
+        assert_eq!(attempts.get(), 1);
+        drop(asking);
+        assert!(timeout(ANSWER_TIMEOUT, &mut call).await.is_err());
+        assert_eq!(attempts.get(), 3);
     }
 
     #[test]

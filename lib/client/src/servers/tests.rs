@@ -202,6 +202,25 @@ async fn untrusted_server() -> (String, JoinSet<()>) {
 }
 
 #[tokio::test]
+async fn connect_timeout_grows_while_connections_fail_and_is_reset_by_a_heartbeat() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let mut serving = JoinSet::new();
+    serving.spawn(async move { while listener.accept().await.is_ok() {} });
+    let servers = servers(&[&address.to_string()]);
+    let mut limits = Vec::new();
+    for _ in 0..10 {
+        limits.push(servers.shared.connect_timeout().as_secs());
+        let channel = lock(&servers.connections).open_or_temporary(&address.into());
+        let closed = crate::attest::get_bundle(channel).await;
+        closed.expect_err("the server closes each connection");
+    }
+    assert_eq!(limits, [5, 5, 5, 10, 10, 10, 20, 20, 20, 20]);
+    servers.note_heartbeat(&address.into(), false);
+    assert_eq!(servers.shared.connect_timeout(), dial::CONNECT_TIMEOUT);
+}
+
+#[tokio::test]
 async fn is_stranger_is_true_only_if_every_server_has_an_unknown_ca() {
     let (address, _serving) = untrusted_server().await;
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
