@@ -20,7 +20,7 @@ use chancery_client::servers::{self, Servers, is_temporary};
 use chancery_client::tls::{ClientIdentity, Trust};
 use chancery_client::watch::{Reconnection, WatchStream};
 use chancery_client::wire;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -46,6 +46,9 @@ pub(super) struct Shared {
     target: Arc<Target>,
     keys: CertificateRequests,
     timeout: Duration,
+    /// For each host that opens a stream. Real hosts have their own processors, but here the handshakes of
+    /// thousands would delay the heartbeats of all others, until those connect again too.
+    connecting: Semaphore,
     pub(super) records: Records,
 }
 
@@ -55,6 +58,7 @@ impl Shared {
             target,
             keys: CertificateRequests::new(scenario.key_type, scenario.client_cryptography)?,
             timeout: scenario.timeout,
+            connecting: Semaphore::new(scenario.in_flight),
             records: Records::default(),
         })
     }
@@ -109,6 +113,7 @@ impl Host {
             servers = servers.with_source(source);
         }
         servers.avoid_stolen_servers(Vec::new());
+        servers.assume_no_stolen_servers();
         identity.introduce(&servers)?;
         let silent = Status::deadline_exceeded("a host did not receive its SVIDs in time");
         let (start, mut started) = watch::channel(Err(silent));
@@ -175,6 +180,7 @@ impl Host {
             ..position.resume.clone()
         };
         let open = Box::pin(async {
+            let _turn = self.shared.connecting.acquire().await;
             let stream = WatchStream::open(&self.servers, first).await?;
             let mut nodes = self.shared.target.nodes.iter();
             let node = nodes.position(|node| *stream.address() == node.address.into());

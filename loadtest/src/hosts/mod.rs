@@ -19,7 +19,7 @@ use crate::scenario::Scenario;
 use host::{Host, Shared};
 pub use records::Measurement;
 
-/// Hosts that start at the same time. More would wait so long that they call a second server.
+/// Most hosts that start at the same time. More would wait so long that they call a second server.
 const STARTS_MAX: usize = 16;
 
 /// The running hosts of one cluster.
@@ -45,8 +45,8 @@ impl Hosts {
             let source = fleet.names.source(number);
             Host::start(Arc::clone(&shared), number, &fleet.agents[number], source)
         });
-        let started = starts.buffer_unordered(STARTS_MAX).enumerate();
-        let started = started.map(|(at, task)| {
+        let started = starts.buffer_unordered(STARTS_MAX.min(scenario.in_flight));
+        let started = started.enumerate().map(|(at, task)| {
             report_progress("hosts have their SVIDs", at + 1, count);
             task
         });
