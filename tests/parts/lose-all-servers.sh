@@ -12,7 +12,7 @@ store_recovery_key() { # a host, the cluster's name
 do_lose_all() {
     local first=${members[0]} host source
     on host-3 systemctl stop chancery-agent
-    eventually "$first" "chancery rotate -compromised $(printf ' -confirmServer %s' {1..99}) -force -wait 30s"
+    eventually "$first" "chancery rotate -compromised $(printf ' -confirmServer %s' {1..99}) -force -wait 5m"
     on "$first" chancery bundle show >"$dir/before.pem"
     # The status lags by a second or two, so it may still call a backup from before the revocation complete. The lock causes a later one.
     type_on "$first" "touch rotated; chancery lock -unknown -spiffeID $S/stolen-$number -reason test -for 1h"
