@@ -139,7 +139,7 @@ fn dial(
 impl Shared {
     /// The time limit of the next connection. It grows while no connection succeeds. When a fleet reconnects, the
     /// servers' queues of handshakes are long. A client that gave up early would lose its place, and the servers
-    /// would spend their time on connections that nobody waits for.
+    /// would spend their time on connections that are already closed.
     pub(super) fn connect_timeout(&self) -> Duration {
         let doublings = self.connect_attempts.load(Relaxed) / ATTEMPTS_PER_DOUBLING;
         let factor = 2_u32.saturating_pow(doublings);
