@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 /// How often the members are compared.
 const INTERVAL_MS: u64 = 500;
-/// Agents leave a node that has been silent for this long. A member that answers again sooner was only slow, and has
-/// kept its streams. Ending all streams of the other nodes would make an overloaded cluster slower still.
+/// All agents have left a node that has been silent for this long. A member that answers again sooner may only have
+/// been slow. Ending all streams of the other nodes would make an overloaded cluster slower still.
 const LEFT_AFTER_MS: u64 = 8_000;
 /// Members that answer for the first time during this many checks were there before this node.
 const STARTING_CHECKS: u64 = 20;
