@@ -299,7 +299,7 @@ backup:
   resources:
     requests: {cpu: 100m, memory: 64Mi}
 
-# Replaces a cluster that has lost its majority or its data: docs/runbooks/recovery-on-kubernetes.md.
+# Replaces a cluster that has lost its majority or its data: docs/runbooks/recovery-on-kubernetes.md. Reset these values afterwards.
 recovery:
   # The cluster to replace, from `chancery status -verbose`. Servers of any other cluster ignore these values.
   clusterID: ""
@@ -319,6 +319,10 @@ recovery:
   acceptNewRoots: false
   # Recovers from a store that has lost data.
   shortStore: false
+  # A restore undoes the changes that meet all of these: two times, such as "2027-01-03T09:15:00Z", and an actor.
+  undoFrom: ""
+  undoUntil: ""
+  undoActor: ""
 
 networkPolicy:
   enabled: true

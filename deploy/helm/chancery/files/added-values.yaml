@@ -133,7 +133,7 @@
     dev: false
     production: false
     backup: {existingSecret: '', store: ''}
-    recovery: {existingSecret: '', newKeySecret: '', stolenCluster: '', acceptIncompleteLog: false, acceptNewRoots: false}
+    recovery: {existingSecret: '', newKeySecret: '', stolenCluster: '', acceptIncompleteLog: false, acceptNewRoots: false, undoFrom: '', undoUntil: '', undoActor: ''}
     image:
       architectures: {server: [], agent: []}
     externalAddress: ''

@@ -25,6 +25,11 @@ recovery:
   {{- with $values.stolenCluster }}
   stolen_cluster: {{ quote . }}
   {{- end }}
+  {{- range $key := list "undoFrom" "undoUntil" "undoActor" }}
+  {{- with get $values $key }}
+  {{ snakecase $key }}: {{ quote . }}
+  {{- end }}
+  {{- end }}
   {{- if $values.acceptIncompleteLog }}
   accept_incomplete_log: true
   {{- end }}
@@ -38,6 +43,25 @@ recovery:
   {{- end }}
 {{- else if $values.backup }}
 {{- fail "recovery.backup needs recovery.clusterID, the cluster to replace; `chancery status -verbose` shows it" }}
+{{- else }}
+{{- include "chancery.checkRecoveryEnded" . }}
+{{- end }}
+{{- end }}
+
+{{/* Helm and git keep values, so what one recovery may accept or undo would also apply to the next. */}}
+{{- define "chancery.checkRecoveryEnded" -}}
+{{- $config := .Values.server.config.recovery | default dict }}
+{{- if not $config.cluster_id }}
+{{- $values := pick (.Values.recovery | default dict) "stolenCluster" "acceptIncompleteLog" "acceptNewRoots" "shortStore" "undoFrom" "undoUntil" "undoActor" }}
+{{- $keys := pick $config "stolen_cluster" "accept_incomplete_log" "accept_new_roots" "short_store" "skip_replay" "undo_from" "undo_until" "undo_actor" }}
+{{- range $path, $section := dict "recovery" $values "server.config.recovery" $keys }}
+{{- range $key, $value := $section }}
+{{- if $value }}
+{{- $reset := kindIs "bool" $value | ternary "false" (eq $path "recovery" | ternary "" "null") }}
+{{- fail (printf "%s.%s is only for one recovery, but recovery.clusterID is empty. Remove it from your values, or pass --set %s.%s=%s" $path $key $path $key $reset) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- end }}
 
