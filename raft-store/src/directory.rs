@@ -413,6 +413,7 @@ impl Directory {
             Lookup::Any(Table::Departments) => self.departments.all().next().is_none(),
             Lookup::Similar(entry) => !self.entries.may_have_similar(entry),
             Lookup::Claims(path) => !self.has_claims(path),
+            Lookup::HostNames(path) => !self.entries.names_hosts(path),
             Lookup::EntryWithin(prefix) => self.entry_within(prefix).is_none(),
             Lookup::SwarmCovering(path) => self.swarms.of_path(path).is_none(),
             Lookup::Row(..) | Lookup::Any(_) => false,

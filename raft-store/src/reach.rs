@@ -6,10 +6,16 @@
 //!
 //! A name of hosts below the department's prefix, by a node alias or a join token, gives these hosts to the department.
 
+mod previous_release;
+mod results;
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use self::results::Results;
 use crate::Directory;
 use crate::apply::token_of_agent;
 use crate::command::{Breach, Rule};
@@ -18,7 +24,7 @@ use crate::model::{Agent, Department, Entry, Selector};
 
 /// Work that one search may do, for all entries together. Reading one entry counts as 1.
 const WORK_MAX: usize = 500_000;
-/// Looking up the entries of an ID, which in `apply` also reads the writes of the batch.
+/// Looking up the entries of an ID.
 const WORK_OF_LOOKUP: usize = 25;
 /// Finding the agents of a node alias, which can be many.
 const WORK_OF_ALIAS: usize = 1_000;
@@ -42,8 +48,7 @@ pub(crate) trait Hosts {
 pub struct ReachSearch {
     /// By the path of an ID of a department.
     known: BTreeMap<String, Parents>,
-    /// The results of successful searches, by the parent at which they began. They depend only on `known`.
-    results: BTreeMap<String, Vec<String>>,
+    results: Results,
     work: usize,
 }
 
@@ -52,10 +57,19 @@ pub struct ReachSearch {
 struct Parents {
     /// Those in the department.
     inner: BTreeSet<String>,
-    /// One for each list of required selectors.
+    /// What they reach without the IDs above them.
+    direct: Reached,
+    /// Number of the entries.
+    count: usize,
+}
+
+/// The hosts that receive the entries below an ID, as far as the rules tell them apart.
+#[derive(Clone, Default)]
+struct Reached {
+    /// Shared parents, one for each list of required selectors.
     shared: Vec<String>,
-    /// The department may not use one of them.
-    has_foreign: bool,
+    /// The path of an ID that has a parent which the department may not use.
+    foreign: Option<String>,
 }
 
 impl ReachSearch {
@@ -83,21 +97,14 @@ impl ReachSearch {
         check_confined(department, entry, &shared.unwrap_or_default())
     }
 
-    /// Whether a caller that holds the state's lock should release it, and continue with a new search.
+    /// Whether a caller that holds the state's lock should release it, and then [resume](Self::resume).
     pub fn is_long(&self) -> bool {
         self.work > WORK_MAX / 10
     }
 
-    /// Must be called before an entry with this path is written or deleted.
-    pub(crate) fn forget(&mut self, path: &str) {
-        if self.known.remove(path).is_some() {
-            self.forget_results();
-        }
-    }
-
-    /// Makes the next search walk all the way up, and count that as work.
-    pub(crate) fn forget_results(&mut self) {
-        self.results.clear();
+    /// Allows as much work as a new search. It keeps what it has read, and so misses later changes of those IDs.
+    pub fn resume(&mut self) {
+        self.work = 0;
     }
 
     /// The shared parents above an entry, one for each list of required selectors.
@@ -110,51 +117,33 @@ impl ReachSearch {
         let parent = entry.parent_path.as_str();
         let mut shared = Vec::new();
         add_shared(&mut shared, department, parent);
-        let mut seen = BTreeSet::new();
-        let mut todo = vec![parent.to_owned()];
-        while let Some(path) = todo.pop() {
-            if !department.contains(&path) || !seen.insert(path.clone()) {
-                continue;
-            }
-            if self.work > WORK_MAX {
-                return Ok(Err(Breach::new(
-                    Rule::Privileged,
-                    &department.name,
-                    &entry.spiffe_path,
-                    "",
-                )));
-            }
-            if let Some(result) = self.results.get(&path) {
-                self.work += 1;
-                for parent in result {
-                    add_shared(&mut shared, department, parent);
-                }
-                continue;
-            }
-            if !self.known.contains_key(&path) {
-                let parents = self.read(hosts, department, &path)?;
-                self.known.insert(path.clone(), parents);
-            }
-            let parents = &self.known[&path];
-            if parents.has_foreign {
-                // The host is not named: the caller may not see it, and its ID may contain a join token.
-                return Ok(Err(Breach::new(
-                    Rule::Parent,
-                    &department.name,
-                    parent,
-                    path,
-                )));
-            }
-            for parent in &parents.shared {
-                add_shared(&mut shared, department, parent);
-            }
-            self.work += 1 + parents.inner.len();
-            todo.extend(parents.inner.iter().cloned());
+        if !department.contains(parent) {
+            return Ok(Ok(shared));
         }
-        if department.contains(parent) {
-            self.results.insert(parent.to_owned(), shared.clone());
+        let Some(reached) = self.result(hosts, department, parent)? else {
+            return Ok(Err(too_much_work(department, entry)));
+        };
+        if let Some(path) = &reached.foreign {
+            return Ok(Err(foreign_host(department, entry, path)));
+        }
+        for parent in &reached.shared {
+            add_shared(&mut shared, department, parent);
         }
         Ok(Ok(shared))
+    }
+
+    /// Reads them unless they are known.
+    fn parents<H: Hosts>(
+        &mut self,
+        hosts: &H,
+        department: &Department,
+        path: &str,
+    ) -> Result<&Parents, H::Error> {
+        if !self.known.contains_key(path) {
+            let parents = self.read(hosts, department, path)?;
+            self.known.insert(path.to_owned(), parents);
+        }
+        Ok(&self.known[path])
     }
 
     fn read<H: Hosts>(
@@ -167,22 +156,48 @@ impl ReachSearch {
         // Every node must find the same breach, whichever commands it applies in one batch.
         entries.sort_unstable_by_key(|entry| entry.sequence);
         self.work += WORK_OF_LOOKUP + entries.len();
-        let mut parents = Parents::default();
+        let mut parents = Parents {
+            count: entries.len(),
+            ..Parents::default()
+        };
         for entry in entries {
             let parent = entry.parent_path.as_str();
-            add_shared(&mut parents.shared, department, parent);
+            add_shared(&mut parents.direct.shared, department, parent);
             if department.contains(parent) {
                 parents.inner.insert(parent.to_owned());
             } else if parent != SERVER_PATH {
-                parents.has_foreign |= is_foreign(hosts, department, &entry)?;
+                if is_foreign(hosts, department, &entry)? {
+                    parents.direct.foreign = Some(path.to_owned());
+                }
             } else if !department.policy().required_selectors.is_empty() {
                 self.work += WORK_OF_ALIAS;
                 for agent in hosts.matching(&entry.selectors)? {
-                    add_shared(&mut parents.shared, department, &agent);
+                    add_shared(&mut parents.direct.shared, department, &agent);
                 }
             }
         }
         Ok(parents)
+    }
+}
+
+impl Reached {
+    /// Returns whether it has grown.
+    fn add(&mut self, department: &Department, other: &Self) -> bool {
+        if self.includes(department, other) {
+            return false;
+        }
+        for parent in &other.shared {
+            add_shared(&mut self.shared, department, parent);
+        }
+        if self.foreign.is_none() {
+            self.foreign.clone_from(&other.foreign);
+        }
+        true
+    }
+
+    fn includes(&self, department: &Department, other: &Self) -> bool {
+        let lacks = |parent: &String| is_missing(&self.shared, department, parent);
+        (self.foreign.is_some() || other.foreign.is_none()) && !other.shared.iter().any(lacks)
     }
 }
 
@@ -278,71 +293,27 @@ pub(crate) fn check_confined(
     }
 }
 
-/// Adds `parent` if it requires selectors or should, and no parent in the list requires the same.
+/// `path` has a parent that the department may not use. That is not named: the caller may not see it, and its ID may
+/// contain a join token.
+fn foreign_host(department: &Department, entry: &Entry, path: &str) -> Breach {
+    Breach::new(Rule::Parent, &department.name, &entry.parent_path, path)
+}
+
+fn too_much_work(department: &Department, entry: &Entry) -> Breach {
+    Breach::new(Rule::Privileged, &department.name, &entry.spiffe_path, "")
+}
+
 fn add_shared(shared: &mut Vec<String>, department: &Department, parent: &str) {
-    let required = department.required_below(parent);
-    if (!required.is_empty() || department.is_unconfined_on(parent))
-        && !shared
-            .iter()
-            .any(|known| department.required_below(known) == required)
-    {
+    if is_missing(shared, department, parent) {
         shared.push(parent.to_owned());
     }
 }
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use prost::Message as _;
-
-    use super::*;
-    use crate::view::Table;
-
-    fn put(directory: &mut Directory, sequence: u64, parent: &str, path: &str) -> Entry {
-        let entry = Entry {
-            id: sequence.to_string().into(),
-            sequence,
-            parent_path: parent.into(),
-            spiffe_path: path.into(),
-            ..Entry::default()
-        };
-        let key = Table::Entries.key(entry.id.as_bytes());
-        directory
-            .absorb_row(&key, Some(&entry.encode_to_vec()))
-            .unwrap();
-        entry
-    }
-
-    #[test]
-    fn shared_above_all_of_a_chain_reads_it_once_and_sees_a_change_at_its_top() {
-        let mut department = Department {
-            name: "pay".into(),
-            prefix: "/pay".into(),
-            ..Department::default()
-        };
-        department.limits.allowed_parents.push("/shared".into());
-        let (mut directory, mut search) = (Directory::default(), ReachSearch::default());
-        let mut last = put(&mut directory, 1, "/shared", "/pay/1");
-        for number in 2..=1_000 {
-            last = put(
-                &mut directory,
-                number,
-                &last.spiffe_path,
-                &format!("/pay/{number}"),
-            );
-            let Ok(shared) = search.shared_above(&directory, &department, &last);
-            assert_eq!(shared.unwrap(), ["/shared"]);
-            search.forget(&last.spiffe_path);
-        }
-        assert!(
-            search.work <= 1_000 * (WORK_OF_LOOKUP + 4),
-            "{}",
-            search.work
-        );
-
-        search.forget("/pay/1");
-        put(&mut directory, 1_001, "/foreign", "/pay/1");
-        let Ok(shared) = search.shared_above(&directory, &department, &last);
-        assert_eq!(shared.unwrap_err().rule(), Rule::Parent);
-    }
+/// Whether `parent` requires selectors or should, and no parent in the list requires the same.
+fn is_missing(shared: &[String], department: &Department, parent: &str) -> bool {
+    let required = department.required_below(parent);
+    (!required.is_empty() || department.is_unconfined_on(parent))
+        && !shared
+            .iter()
+            .any(|known| department.required_below(known) == required)
 }

@@ -17,8 +17,9 @@ mod rotation;
 mod set;
 mod stored;
 mod swarm;
+mod written_entries;
 
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
@@ -266,6 +267,8 @@ pub enum Lookup<'a> {
     Similar(&'a Entry),
     /// The index row of an entry with claims and this SPIFFE path.
     Claims(&'a str),
+    /// An entry with this SPIFFE path that [names hosts](Entry::names_hosts).
+    HostNames(&'a str),
     /// An entry whose SPIFFE path is this path or below it.
     EntryWithin(&'a str),
     /// A swarm whose prefix is this path or above it.
@@ -304,6 +307,7 @@ pub struct Txn<'a> {
     /// The cluster's record has changed. Its row is written once, at the end.
     cluster_changed: bool,
     first_deleted: memory::FirstDeleted,
+    written_entries: RefCell<written_entries::WrittenEntries>,
     changes: Vec<Change>,
     log_index: u64,
     time: ClusterTime,
@@ -325,6 +329,7 @@ impl<'a> Txn<'a> {
             admin_socket_of: 0,
             creator: None,
             first_deleted: memory::FirstDeleted::default(),
+            written_entries: RefCell::default(),
             changes: Vec::new(),
             log_index,
             time: ClusterTime::steady(clock_ms),
@@ -365,6 +370,7 @@ impl<'a> Txn<'a> {
     pub fn roll_back(&mut self) {
         self.own.clear();
         self.first_deleted = memory::FirstDeleted::default();
+        self.written_entries.take();
         if std::mem::take(&mut self.cluster_changed) {
             self.cluster.take();
         }
@@ -390,6 +396,11 @@ impl<'a> Txn<'a> {
             },
             kind,
         });
+    }
+
+    /// The changes of this command after the first `count`.
+    pub(crate) fn changes_after(&self, count: usize) -> &[Change] {
+        self.changes.get(count..).unwrap_or_default()
     }
 
     fn get_bytes(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {

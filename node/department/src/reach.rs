@@ -57,6 +57,9 @@ pub(crate) async fn run(state: &StateHandle) {
 struct Scan {
     /// Sequence of the last entry that was read.
     after: u64,
+    /// It lasts as long as the scan, so that a long chain of entries is read once. Each change that it misses starts
+    /// another scan.
+    search: ReachSearch,
     other_hosts: Findings,
     unconfined: Findings,
     other_namespaces: Findings,
@@ -113,7 +116,8 @@ impl Scan {
         }
         let began = Instant::now();
         let before = self.after;
-        let mut search = ReachSearch::default();
+        let search = &mut self.search;
+        search.resume();
         // The rules of the cluster's own department apply to all entries.
         let prefixes = match departments.own() {
             Some(_) => vec![""],
@@ -226,6 +230,43 @@ mod tests {
         assert!(text(scan.unconfined).ends_with("(2 in all: entry direct, entry indirect)"));
         assert!(text(scan.other_namespaces).ends_with("prod (1 in all: entry mesh)"));
         assert_eq!(text(scan.other_hosts), "");
+    }
+
+    #[test]
+    fn scan_long_chain_takes_few_chunks_and_finds_nothing() {
+        const COUNT: u64 = 6_000;
+        let department = Department {
+            name: "pay".into(),
+            prefix: "/pay".into(),
+            ..Department::default()
+        };
+        for is_from_top in [true, false] {
+            let mut directory = Directory::default();
+            let (key, row) = (Table::Departments.key(b"pay"), department.encode_to_vec());
+            directory.absorb_row(&key, Some(&row)).unwrap();
+            for sequence in 1..=COUNT {
+                let depth = if is_from_top {
+                    sequence
+                } else {
+                    COUNT - sequence
+                };
+                let entry = Entry {
+                    id: sequence.to_string().into(),
+                    sequence,
+                    parent_path: format!("/pay/{depth}").into(),
+                    spiffe_path: format!("/pay/{}", depth + 1).into(),
+                    ..Entry::default()
+                };
+                let key = Table::Entries.key(entry.id.as_bytes());
+                let row = entry.encode_to_vec();
+                directory.absorb_row(&key, Some(&row)).unwrap();
+            }
+            let mut scan = Scan::default();
+            // A chunk ends after a certain amount of work.
+            let chunks = (0..10).take_while(|_| scan.advance(&directory)).count();
+            assert!(chunks <= 4, "{chunks}");
+            assert_eq!(scan.other_hosts.causes().count(), 0);
+        }
     }
 
     #[test]

@@ -39,6 +39,8 @@ pub(super) struct Entries {
     svid_values: Pool<SvidValues>,
     /// Number of the entries with claims, by SPIFFE path.
     with_claims: Counts,
+    /// The same for the entries that name hosts.
+    host_names: Counts,
     pub(super) changes: Changes,
 }
 
@@ -56,6 +58,7 @@ impl Default for Entries {
             names: Pool::default(),
             svid_values: Pool::default(),
             with_claims: Counts::default(),
+            host_names: Counts::default(),
             changes: Changes::default(),
         }
     }
@@ -78,6 +81,9 @@ impl Entries {
         self.svid_values.share(&mut entry.svid_values);
         if !entry.svid_values.claims.is_empty() {
             self.with_claims.add(&entry.spiffe_path);
+        }
+        if entry.names_hosts() {
+            self.host_names.add(&entry.spiffe_path);
         }
         let entry = Arc::new(entry);
         self.by_id.insert(&entry);
@@ -118,6 +124,9 @@ impl Entries {
         self.svid_values.release(&entry.svid_values);
         if !entry.svid_values.claims.is_empty() {
             self.with_claims.remove(&entry.spiffe_path);
+        }
+        if entry.names_hosts() {
+            self.host_names.remove(&entry.spiffe_path);
         }
         if let Some(selector) = alias_selector(&entry) {
             self.changes.note(LookupKey::aliases(selector));
@@ -169,6 +178,11 @@ impl Entries {
     /// Whether an entry with this SPIFFE path has claims.
     pub(super) fn has_claims(&self, path: &str) -> bool {
         self.with_claims.get(path) > 0
+    }
+
+    /// Whether an entry with this SPIFFE path names hosts.
+    pub(super) fn names_hosts(&self, path: &str) -> bool {
+        self.host_names.get(path) > 0
     }
 
     /// Node aliases that may apply to an agent with this selector.

@@ -1,7 +1,6 @@
 //! Departments and what they use, the estate, role bindings and sign-ins.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use prost::Message;
 
@@ -164,30 +163,6 @@ impl Txn<'_> {
         Ok(entries.iter().map(|e| e.parent_path.to_string()).collect())
     }
 
-    /// The entries with this SPIFFE path, in no particular order.
-    pub fn entries_named(&self, path: &str) -> Result<Vec<Arc<Entry>>, StoreError> {
-        let (mut named, mut others) = (Vec::new(), Vec::<Entry>::new());
-        match self.base.entries_named(path) {
-            None => others = self.records(Table::Entries, &[], usize::MAX / 4)?,
-            Some(stored) => {
-                let written = self.written(Table::Entries);
-                named = stored;
-                named.retain(|entry| !written.contains_key(entry.id.as_bytes()));
-                let finder = memchr::memmem::Finder::new(path);
-                for value in written
-                    .into_values()
-                    .flatten()
-                    .filter(|value| finder.find(value).is_some())
-                {
-                    others.push(decode(Table::Entries, value)?);
-                }
-            }
-        }
-        others.retain(|entry| entry.spiffe_path == path);
-        named.extend(others.into_iter().map(Arc::new));
-        Ok(named)
-    }
-
     /// The paths of the agents that have all these selectors.
     pub(crate) fn agents_with(
         &self,
@@ -232,7 +207,7 @@ impl Txn<'_> {
     }
 
     /// The rows of a table that this command and earlier ones of its batch have written.
-    fn written(&self, table: Table) -> BTreeMap<&[u8], Option<&[u8]>> {
+    pub(super) fn written(&self, table: Table) -> BTreeMap<&[u8], Option<&[u8]>> {
         let range = || vec![table as u8]..vec![table as u8 + 1];
         let rows = self.batch.range(range()).chain(self.own.range(range()));
         rows.map(|(key, value)| (&key[1..], value.as_deref()))

@@ -4,6 +4,7 @@ mod agents;
 mod authorities;
 mod bounds;
 mod bundle;
+mod chains;
 mod children;
 mod clock;
 mod deleted_entries;

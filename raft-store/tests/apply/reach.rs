@@ -39,8 +39,7 @@ pub(super) fn world() -> World {
     world
 }
 
-/// The rule that the last item breaks.
-pub(super) fn as_editor(world: &mut World, command: Command) -> Option<Rule> {
+pub(super) fn by_editor(world: &World, command: Command) -> Proposal {
     let principal = Principal {
         spiffe_id: EDITOR.into(),
         ..Principal::default()
@@ -49,12 +48,16 @@ pub(super) fn as_editor(world: &mut World, command: Command) -> Option<Rule> {
         principal: Some(principal.into()),
         ..Actor::default()
     };
-    let proposal = Proposal {
+    Proposal {
         time_ms: world.time_ms,
         actor: Some(actor),
         ..Proposal::new(None, command)
-    };
-    let mut outcome = world.propose(&proposal);
+    }
+}
+
+/// The rule that the last item breaks.
+pub(super) fn as_editor(world: &mut World, command: Command) -> Option<Rule> {
+    let mut outcome = world.propose(&by_editor(world, command));
     if let Some(breach) = outcome.breach {
         return Some(breach.rule());
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use prost::Message as _;
 
@@ -23,13 +24,18 @@ const ENTRY_BYTES_MAX: usize = 16 << 10;
 pub(super) struct Search {
     /// By department.
     privileged: BTreeMap<String, Rc<Privileged>>,
-    /// Paths that lead to none of them.
-    harmless: BTreeSet<String>,
+    /// Paths that lead to none of them, with the name of the department.
+    harmless: BTreeMap<String, String>,
     /// Entries read so far.
     read: usize,
     /// The same in the search for shared hosts.
     pub(super) read_for_hosts: usize,
+    /// By lists of required selectors, paths below which all entries of their department have them. With a path, a
+    /// set has all paths below it.
+    pub(super) with_selectors: BTreeMap<Vec<Vec<String>>, BTreeSet<String>>,
     pub(super) reach: ReachSearch,
+    /// Number of the command's changes that `reach` knows of.
+    pub(super) changes: usize,
 }
 
 /// What has rights beyond the caller's in a department.
@@ -163,11 +169,9 @@ fn check_host_name(txn: &Txn<'_>, department: &Department, entry: &Entry) -> Ver
     {
         return Ok(());
     }
-    let named = txn.entries_named(path)?;
-    let is_other_host = |other: &&std::sync::Arc<Entry>| {
-        other.id != entry.id && other.names_hosts() && other.parent_path != entry.parent_path
-    };
-    match named.iter().find(is_other_host) {
+    let is_other_host =
+        |other: &&Arc<Entry>| other.id != entry.id && other.parent_path != entry.parent_path;
+    match txn.host_names(path)?.iter().find(is_other_host) {
         Some(_) => Err(Breach::new(Rule::HostName, &department.name, path, "").into()),
         None => Ok(()),
     }
@@ -211,12 +215,16 @@ impl Member {
         let privileged = self.privileged_in(txn, department)?;
         let mut search = self.search.borrow_mut();
         let has_none = privileged.paths.is_empty() && !privileged.has_values;
-        if has_none || search.harmless.contains(entry.spiffe_path.as_str()) {
+        if has_none || search.harmless.contains_key(entry.spiffe_path.as_str()) {
             return Ok(());
         }
         let mut seen = BTreeSet::from([entry.spiffe_path.to_string()]);
         let mut todo = vec![entry.spiffe_path.to_string()];
         while let Some(path) = todo.pop() {
+            // Members of the previous release read it again, and count that.
+            if search.harmless.get(&path) == Some(&department.name) && txn.is_upgraded()? {
+                continue;
+            }
             let children = txn.entries_of_parent(&path, DESCENDANTS_MAX - search.read)?;
             search.read += children.len();
             if search.read == DESCENDANTS_MAX || privileged.paths.contains(&path) {
@@ -230,6 +238,7 @@ impl Member {
                 .map(|child| child.spiffe_path.to_string());
             todo.extend(paths.filter(|path| seen.insert(path.clone())));
         }
+        let seen = seen.into_iter().map(|path| (path, department.name.clone()));
         search.harmless.extend(seen);
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::entries::DESCENDANTS_MAX;
+use super::entries::{DESCENDANTS_MAX, Search};
 use super::{Member, Stop, Verdict};
 use crate::apply::agent::token_of_agent;
 use crate::command::{Breach, Rule};
@@ -84,7 +84,7 @@ impl Member {
     }
 
     /// An agent receives all entries below its IDs. So the entry, and every entry below it, needs the
-    /// selectors of each shared parent above it. `reached` has further shared hosts, such as those of a node alias.
+    /// selectors of each shared parent above it. `reached` has those parents.
     pub(super) fn check_selectors(
         &self,
         txn: &Txn<'_>,
@@ -95,7 +95,11 @@ impl Member {
         if department.name == self.own || department.policy().required_selectors.is_empty() {
             return Ok(());
         }
-        let read = &mut self.search.borrow_mut().read_for_hosts;
+        let Search {
+            read_for_hosts: read,
+            with_selectors,
+            ..
+        } = &mut *self.search.borrow_mut();
         let mut count = |more: usize| {
             *read += more;
             let too_many =
@@ -108,23 +112,37 @@ impl Member {
             .into_iter()
             .map(|path| (department.required_below(&path), path))
             .collect();
-        let (mut seen, mut todo) = (BTreeSet::new(), vec![entry.parent_path.to_string()]);
-        while let Some(path) = todo.pop() {
-            if department.contains(&path) && seen.insert(path.clone()) {
-                count(1)?;
-                todo.extend(txn.parents_of(&path)?);
+        let is_upgraded = txn.is_upgraded()?;
+        // Members of the previous release search for the parents again, and count that.
+        if !is_upgraded {
+            let (mut seen, mut todo) = (BTreeSet::new(), vec![entry.parent_path.to_string()]);
+            while let Some(path) = todo.pop() {
+                if department.contains(&path) && seen.insert(path.clone()) {
+                    count(1)?;
+                    todo.extend(txn.parents_of(&path)?);
+                }
+                shared.insert(department.required_below(&path), path);
             }
-            shared.insert(department.required_below(&path), path);
         }
         shared.remove(&Vec::new());
+        let owned = |list: &Vec<&str>| Vec::from_iter(list.iter().map(ToString::to_string));
+        let required = Vec::from_iter(shared.keys().map(owned));
+        // The entry is not checked for other selectors.
+        with_selectors.retain(|other, paths| {
+            *other == required || !paths.contains(entry.parent_path.as_str())
+        });
+        let checked = with_selectors.entry(required).or_default();
         let (mut seen, mut todo) = (BTreeSet::new(), vec![entry.clone()]);
+        let mut is_below_itself = false;
         while let Some(below) = todo.pop().filter(|_| !shared.is_empty()) {
             for parent in shared.values() {
                 department.check_selectors(parent, &below)?;
             }
-            if seen.insert(below.spiffe_path.to_string()) {
-                let children = txn.entries_of_parent(&below.spiffe_path, DESCENDANTS_MAX)?;
+            let path = below.spiffe_path.as_str();
+            if !checked.contains(path) && seen.insert(path.to_owned()) {
+                let children = txn.entries_of_parent(path, DESCENDANTS_MAX)?;
                 count(children.len())?;
+                is_below_itself |= children.iter().any(|child| child.id == entry.id);
                 // `check_rights` refuses children outside the department, without naming them.
                 todo.extend(
                     children
@@ -132,6 +150,12 @@ impl Member {
                         .filter(|c| c.id != entry.id && department.contains(&c.spiffe_path)),
                 );
             }
+        }
+        if is_below_itself {
+            // The old version was not checked, and it stays if another rule refuses the new one.
+            checked.clear();
+        } else if is_upgraded {
+            checked.extend(seen);
         }
         Ok(())
     }

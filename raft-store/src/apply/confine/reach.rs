@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Member, Stop, Verdict};
+use crate::feed::ChangeKind;
 use crate::model::{Department, Entry, Selector};
 use crate::reach::Hosts;
 use crate::view::Txn;
@@ -20,14 +21,27 @@ impl Member {
         if department.name == self.own {
             return Ok(Vec::new());
         }
-        let search = &mut self.search.borrow_mut().reach;
-        // Members of the previous release count each step, and all must refuse the same entries for too much work.
+        let search = &mut *self.search.borrow_mut();
+        let hosts = InCommand { member: self, txn };
         if !txn.is_upgraded()? {
-            search.forget_results();
+            let shared = search
+                .reach
+                .shared_above_as_before(&hosts, department, entry);
+            return Ok(shared??);
         }
-        let shared = search.shared_above(&InCommand { member: self, txn }, department, entry)??;
-        search.forget(&entry.spiffe_path);
-        Ok(shared)
+        // A command checks nothing after it has rolled back its changes.
+        for change in txn.changes_after(search.changes) {
+            search.changes += 1;
+            let (before, now) = match &change.kind {
+                ChangeKind::EntrySet { id, before } => (before.as_deref(), txn.entry(id)?),
+                ChangeKind::EntryRemoved(before) => (Some(&**before), None),
+                _ => continue,
+            };
+            for changed in before.into_iter().chain(&now) {
+                search.reach.note_change(&changed.spiffe_path);
+            }
+        }
+        Ok(search.reach.shared_above(&hosts, department, entry)??)
     }
 }
 
