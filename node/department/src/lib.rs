@@ -39,6 +39,7 @@ pub mod new_members;
 pub mod observe;
 mod reach;
 pub mod record;
+mod required_selectors;
 pub mod returns;
 pub mod roots;
 pub mod separation;

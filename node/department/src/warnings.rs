@@ -3,6 +3,7 @@
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Department, Entry};
 
+use crate::required_selectors::SelectorSearch;
 use crate::separation::ids;
 
 /// Warnings for a department as it is to be.
@@ -26,17 +27,11 @@ pub fn of_department<'a>(
         );
     }
     if !department.policy().required_selectors.is_empty() {
-        let lacks_selector = |entry: &&std::sync::Arc<Entry>| {
-            directory
-                .above(entry)
-                .paths
-                .iter()
-                .any(|path| department.check_selectors(path, entry).is_err())
-        };
-        let ids = ids(directory
-            .entries_of_department(department)
-            .filter(lacks_selector)
-            .map(|entry| &**entry));
+        let mut search = SelectorSearch::new(directory, department);
+        let entries = directory.entries_of_department(department);
+        let ids = ids(entries
+            .map(|entry| &**entry)
+            .filter(|entry| search.lacks_selector(entry)));
         warnings.extend(ids.map(|ids| {
             format!("existing entries lack a required selector, and stay in force: {ids}")
         }));
