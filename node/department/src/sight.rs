@@ -98,25 +98,40 @@ impl Sight {
             || self.has(|d| d.claim(agent).is_some() && directory.owner_of(agent) == d.name)
     }
 
-    /// All agents that it [sees](Self::has_agent). It reads its own entries or those of the other hosts, whichever are
-    /// fewer.
-    pub fn agents<'a>(&'a self, directory: &'a Directory) -> impl Iterator<Item = &'a Arc<Agent>> {
+    /// All agents that it [sees](Self::has_agent), in insertion order. It reads its own entries and hosts, or the entries
+    /// of the other hosts, whichever are fewer.
+    pub fn agents<'a>(&self, directory: &'a Directory) -> impl Iterator<Item = &'a Arc<Agent>> {
         let has_few_entries = 2 * self.count(directory, Table::Entries) < directory.entry_count();
-        let parents = has_few_entries.then(|| self.parents_of_usable_ids(directory));
-        directory.agents_after(0).filter(move |agent| {
-            let Some(parents) = &parents else {
-                return self.has_agent(directory, agent);
-            };
-            self.has_agent_without_entries(directory, agent)
-                || parents.contains(agent.path.as_str())
-                || parents.contains(SERVER_PATH)
-                    && directory
-                        .node_aliases(agent)
-                        .any(|alias| self.may_use(&alias.spiffe_path))
-        })
+        let Some(own) = self.departments.as_ref().filter(|_| has_few_entries) else {
+            let all = directory.agents_after(0);
+            return Vec::from_iter(all.filter(|agent| self.has_agent(directory, agent)))
+                .into_iter();
+        };
+        let mut agents = Vec::from_iter(own.iter().flat_map(|d| directory.agents_near(d)));
+        agents.retain(|agent| self.has_agent_without_entries(directory, agent));
+        let (mut parents, mut aliases) = (BTreeSet::new(), BTreeSet::new());
+        for entry in self.entries_of_usable_ids(directory) {
+            if entry.parent_path != SERVER_PATH {
+                parents.insert(entry.parent_path.as_str());
+            } else if !entry.selectors.is_empty() {
+                aliases.insert(entry.selectors.as_slice());
+            }
+        }
+        agents.extend(parents.into_iter().filter_map(|path| directory.agent(path)));
+        agents.extend(
+            aliases
+                .into_iter()
+                .flat_map(|all| directory.agents_having(all)),
+        );
+        agents.sort_by_cached_key(|agent| agent.sequence);
+        agents.dedup_by_key(|agent| agent.sequence);
+        agents.into_iter()
     }
 
-    fn parents_of_usable_ids<'a>(&self, directory: &'a Directory) -> BTreeSet<&'a str> {
+    fn entries_of_usable_ids<'a>(
+        &self,
+        directory: &'a Directory,
+    ) -> impl Iterator<Item = &'a Arc<Entry>> {
         let mut prefixes = Vec::new();
         for department in self.departments.iter().flatten() {
             prefixes.extend((!department.is_isolated()).then_some(department.prefix.as_str()));
@@ -125,8 +140,6 @@ impl Sight {
         directory
             .candidates_within(&prefixes, 0)
             .filter(|entry| self.may_use(&entry.spiffe_path))
-            .map(|entry| entry.parent_path.as_str())
-            .collect()
     }
 
     fn may_use(&self, parent: &str) -> bool {

@@ -1,13 +1,15 @@
-//! Finds the agents that have given selectors, without reading the others.
+//! Finds the agents that have given selectors or belong to a department, without reading the others.
 
 use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
 use super::Directory;
-use crate::model::{Agent, Selector};
+use crate::model::{Agent, Department, Selector};
 
-/// The hash of a selector with the sequence of each agent that has it. Selectors may share a hash.
+/// The hash of a selector with the sequence of each agent that has it. Selectors may share a hash. The name of an
+/// agent's department counts as a selector.
 #[derive(Debug, Default)]
 pub(super) struct BySelector(BTreeSet<(u64, u64)>);
 
@@ -22,6 +24,29 @@ impl Directory {
             .filter_map(|sequence| self.agent_by_sequence(sequence))
             .filter(|agent| selectors.iter().all(|s| agent.selectors.contains(s)))
             .collect()
+    }
+
+    /// The agents that have joined a department, that it claims, or whose path it has or may use as a parent. The list
+    /// may have some others, and an agent several times.
+    pub fn agents_near(&self, department: &Department) -> Vec<&Arc<Agent>> {
+        let joined = self.agent_selectors.of(&department.name);
+        let mut agents = Vec::from_iter(joined.filter_map(|at| self.agent_by_sequence(at)));
+        let mut prefixes = Vec::from_iter(&department.limits.allowed_parents);
+        prefixes.extend((!department.is_isolated()).then_some(&department.prefix));
+        for claim in &department.policy().agents {
+            if claim.starts_with('/') {
+                prefixes.push(claim);
+            } else if let Some((kind, value)) = claim.split_once(':') {
+                let (kind, value) = (kind.into(), value.into());
+                agents.extend(self.agents_having(&[Selector { kind, value }]));
+            }
+        }
+        for prefix in prefixes.into_iter().map(String::as_str) {
+            let from = self.agents.range::<str, _>((Included(prefix), Unbounded));
+            let within = from.take_while(|(path, _)| path.starts_with(prefix));
+            agents.extend(within.map(|(_, agent)| agent));
+        }
+        agents
     }
 }
 
@@ -46,7 +71,7 @@ impl BySelector {
         }
     }
 
-    fn of(&self, selector: &Selector) -> impl Iterator<Item = u64> {
+    fn of(&self, selector: &impl Hash) -> impl Iterator<Item = u64> {
         let hash = hash(selector);
         self.0
             .range((hash, 0)..=(hash, u64::MAX))
@@ -55,11 +80,12 @@ impl BySelector {
 }
 
 fn keys(agent: &Agent) -> impl Iterator<Item = (u64, u64)> {
-    let selectors = agent.selectors.iter();
-    selectors.map(|selector| (hash(selector), agent.sequence))
+    let department = (!agent.department.is_empty()).then(|| hash(&agent.department));
+    let hashes = agent.selectors.iter().map(hash).chain(department);
+    hashes.map(|hash| (hash, agent.sequence))
 }
 
-fn hash(selector: &Selector) -> u64 {
+fn hash(selector: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     selector.hash(&mut hasher);
     hasher.finish()
@@ -115,6 +141,33 @@ mod tests {
         assert_eq!(having(&directory, &["a", "b"]), [1]);
         assert_eq!(having(&directory, &["c"]), [3]);
         assert_eq!(directory.agent_selectors.0.len(), 4);
+    }
+
+    #[test]
+    fn agents_near_in_a_large_fleet_reads_only_those_of_the_department() {
+        let mut directory = Directory::default();
+        for sequence in 100..1_000 {
+            let node = sequence.to_string();
+            set(&mut directory, sequence, Some(&[&node]));
+        }
+        let joined = Agent {
+            sequence: 1,
+            department: "pay".into(),
+            ..Agent::default()
+        };
+        let (key, row) = (Table::Agents.key(b"/1"), joined.encode_to_vec());
+        directory.absorb_row(&key, Some(&row)).unwrap();
+        let mut department = Department {
+            name: "pay".into(),
+            prefix: "/200".into(),
+            ..Department::default()
+        };
+        department.limits.allowed_parents = vec!["/300".into()];
+        let policy = department.limits.policy.get_or_insert_default();
+        policy.agents = vec!["/400".into(), "k:500".into()];
+        let near = directory.agents_near(&department).into_iter();
+        let near = BTreeSet::from_iter(near.map(|agent| agent.sequence));
+        assert_eq!(near, BTreeSet::from([1, 200, 300, 400, 500]));
     }
 
     #[test]
