@@ -74,8 +74,8 @@ struct Stream {
     log: LogName,
     /// Another server's copy, which is read in place of a node's own log.
     copy: Option<api::LogCopy>,
-    /// The stream has only events that the node has lost, and they end here.
-    lost_until: Option<Position>,
+    /// The stream has only events that the node has lost.
+    is_of_lost: bool,
 }
 
 /// Events that are being read.
@@ -221,7 +221,7 @@ impl Reading {
                     holder,
                     log,
                     copy,
-                    lost_until: None,
+                    is_of_lost: false,
                 };
                 self.streams.insert(self.merge.open(&name, start), stream);
             }
@@ -232,9 +232,11 @@ impl Reading {
                     holder: Holder::Node(lost.node),
                     log: lost.log,
                     copy: Some(lost.copy.clone()),
-                    lost_until: Some(lost.end),
+                    is_of_lost: true,
                 };
-                let number = self.merge.open_lost(lost.node, lost.log, lost.from);
+                let number = self
+                    .merge
+                    .open_lost(lost.node, lost.log, lost.from, lost.end);
                 self.streams.insert(number, stream);
             }
         }
@@ -355,21 +357,19 @@ impl Reading {
             holder,
             log,
             copy,
-            lost_until,
+            is_of_lost,
         } = self.streams[&number].clone();
         let mut warnings = Vec::new();
         match page {
             Ok(mut page) => {
-                if let Some((end, copy)) = lost_until.zip(copy.as_ref()) {
-                    if page.next >= Some(end) {
-                        (page.next, page.has_more) = (Some(end), false);
-                    }
-                    if !page.records.is_empty() {
-                        page.warnings.push(format!(
-                            "the server has lost events, as after a restore of its disk; they come from the copy on node {}, which can lack the last ones",
-                            copy.holder_id
-                        ));
-                    }
+                if is_of_lost
+                    && !page.records.is_empty()
+                    && let Some(copy) = &copy
+                {
+                    page.warnings.push(format!(
+                        "the server has lost events, as after a restore of its disk; they come from the copy on node {}, which can lack the last ones",
+                        copy.holder_id
+                    ));
                 }
                 let placed = |text| format!("{holder}, {log} log: {text}");
                 warnings.extend(page.warnings.drain(..).map(placed));
@@ -419,7 +419,7 @@ impl Reading {
                                 holder,
                                 log,
                                 copy,
-                                lost_until,
+                                is_of_lost,
                             },
                         );
                     }

@@ -6,8 +6,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::{Cursor, Page, Position, Record, Start};
-use crate::LogName;
 use crate::merkle::{Hash, sha256};
+use crate::{LogName, SegmentName};
 
 /// Unsigned changes that are remembered. Forgetting one can only repeat it.
 const UNSIGNED_MAX: usize = 100_000;
@@ -26,8 +26,8 @@ struct Stream {
     start: Start,
     records: VecDeque<Record>,
     has_more: bool,
-    /// Its node's own log lacks these events, and is read past them.
-    is_of_lost: bool,
+    /// The end of the stream, if it has events that a node has lost. That node's own log is read past them.
+    lost_until: Option<Position>,
 }
 
 impl Merge {
@@ -64,7 +64,7 @@ impl Merge {
                 start: resumed.map_or(start, Start::At),
                 records: VecDeque::new(),
                 has_more: true,
-                is_of_lost: false,
+                lost_until: None,
             });
             self.streams.len() - 1
         });
@@ -72,12 +72,23 @@ impl Merge {
         number
     }
 
-    /// As [`Merge::open`], for events that only a copy has. They begin at `from`.
-    pub fn open_lost(&mut self, node: u64, log: LogName, from: Position) -> usize {
-        let Position { segment, index } = from;
-        let name = format!("{}/{segment}/{index}", Self::stream_name(node, log));
-        let number = self.open(&name, Start::At(from));
-        self.streams[number].is_of_lost = true;
+    /// As [`Merge::open`], for the events between `from` and `end` that only a copy has.
+    pub fn open_lost(&mut self, node: u64, log: LogName, from: Position, end: Position) -> usize {
+        let prefix = format!("{}/", Self::stream_name(node, log));
+        let began_at = |name: &str| {
+            let (segment, index) = name.strip_prefix(&prefix)?.split_once('/')?;
+            Some(Position {
+                segment: SegmentName::parse(segment)?,
+                index: index.parse().ok()?,
+            })
+        };
+        // `from` moves when the copy deletes its oldest segment, so these events may have been read under another name.
+        let streams = self.cursor.positions.iter();
+        let earlier = streams.filter(|(name, _)| began_at(name).is_some_and(|at| at <= from));
+        let start = earlier.map(|(_, read)| *read).fold(from, Position::max);
+        let name = format!("{prefix}{}/{}", from.segment, from.index);
+        let number = self.open(&name, Start::At(start));
+        self.streams[number].lost_until = Some(end);
         number
     }
 
@@ -92,8 +103,12 @@ impl Merge {
     }
 
     /// Supplies a needed page.
-    pub fn supply(&mut self, number: usize, page: Page) {
+    pub fn supply(&mut self, number: usize, mut page: Page) {
         let stream = &mut self.streams[number];
+        if let Some(end) = stream.lost_until.filter(|end| page.next >= Some(*end)) {
+            page.records.retain(|record| record.end() <= end);
+            (page.next, page.has_more) = (Some(end), false);
+        }
         stream.records = page.records.into();
         stream.has_more = page.has_more;
         stream.start = page.next.map_or(Start::Oldest, Start::At);
@@ -117,7 +132,7 @@ impl Merge {
             let heads = streams.filter_map(|(n, stream)| Some((stream.records.front()?.time, n)));
             let (_, number) = heads.min()?;
             let record = self.streams[number].records.pop_front()?;
-            let is_new = self.is_new(&record, self.streams[number].is_of_lost);
+            let is_new = self.is_new(&record, self.streams[number].lost_until.is_some());
             self.advance(number, Some(record.end()));
             // An archive has a segment twice if its node has joined again under a new ID.
             for other in number + 1..self.streams.len() {

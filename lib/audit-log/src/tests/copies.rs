@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::archive::{self, Copied, Piece};
 use crate::copies::{self, Copies, Role};
-use crate::read::Position;
+use crate::read::{Cursor, Merge, Position};
 
 const LOG: LogName = LogName::Admin;
 
@@ -106,6 +106,72 @@ fn lost_names_the_events_that_only_the_copy_has() {
         assert_eq!(found, Vec::from_iter(expected));
         assert_eq!(search(&holder, 2), (2_404, vec![]));
     }
+}
+
+/// Number of lost events that an export with this cursor prints.
+fn export_lost(holder: &Home, lost: &copies::Lost, cursor: &mut Cursor) -> usize {
+    let mut merge = Merge::new(Cursor::parse(cursor.to_json().as_bytes()).unwrap());
+    merge.open_lost(lost.writer.node, LOG, lost.from, lost.end);
+    let mut count = 0;
+    while let Some((number, start)) = merge.needed().pop() {
+        let page = copies::page(holder.path(), &lost.writer, LOG, start, &Filter::default());
+        merge.supply(number, page.unwrap());
+        count += std::iter::from_fn(|| merge.pop()).count();
+    }
+    *cursor = merge.cursor().clone();
+    count
+}
+
+#[test]
+fn export_prints_lost_events_once_while_retention_deletes_them() {
+    let holder = Home::new();
+    let mut copies = Copies::new(holder.path(), LOG);
+    copy(&mut copies, 2, &daily(2, 3), u64::MAX).unwrap();
+    let wiped = Home::new();
+    wiped.signed(2, LOG, 3 * DAY, &svids(1..601));
+    copy(&mut copies, 2, &wiped, u64::MAX).unwrap();
+    let lost = || copies::lost(holder.path()).unwrap().pop();
+    let delete_oldest = |events: &copies::Lost| {
+        let parts = archive::parts::of_log(&holder.path().join(copies::FOLDER), &writer(2), LOG);
+        let log_dir = parts.unwrap()[0].directory.join(LOG.as_str());
+        std::fs::remove_dir_all(SegmentDir::new(&log_dir, events.from.segment).0).unwrap();
+    };
+
+    let (all, mut cursor) = (lost().unwrap(), Cursor::default());
+    assert_eq!(export_lost(&holder, &all, &mut cursor), 1_803);
+    for left in [1_202, 601] {
+        delete_oldest(&lost().unwrap());
+        let rest = lost().unwrap();
+        assert_eq!(export_lost(&holder, &rest, &mut cursor), 0);
+        assert_eq!(export_lost(&holder, &rest, &mut Cursor::default()), left);
+    }
+    // A reader keeps its list of lost events for some seconds.
+    delete_oldest(&lost().unwrap());
+    assert_eq!(lost(), None);
+    assert_eq!(export_lost(&holder, &all, &mut cursor), 0);
+}
+
+#[test]
+fn export_prints_earlier_lost_events_that_a_longer_copy_has() {
+    let holder = Home::new();
+    copy(
+        &mut Copies::new(holder.path(), LOG),
+        2,
+        &daily(2, 2),
+        u64::MAX,
+    )
+    .unwrap();
+    let whole = copies::list(holder.path()).unwrap().remove(0);
+    let from = |segment| copies::Lost {
+        writer: writer(2),
+        log: LOG,
+        from: Position { segment, index: 0 },
+        end: whole.end,
+    };
+    let mut cursor = Cursor::default();
+    let last = from(whole.end.segment);
+    assert_eq!(export_lost(&holder, &last, &mut cursor), 601);
+    assert_eq!(export_lost(&holder, &from(whole.first), &mut cursor), 1_202);
 }
 
 #[test]
