@@ -150,6 +150,52 @@ fn export_lists_entries_in_the_order_of_identities() -> anyhow::Result<()> {
 }
 
 #[test]
+fn apply_refuses_an_order_of_identities_that_contradicts_the_file() -> anyhow::Result<()> {
+    let cluster = start(1, "")?;
+    let apply = |entries: &[(&str, &str, &str)]| {
+        let entry = |(name, id, selectors): &(&str, &str, &str)| {
+            format!(
+                "  - {{name: {name}, spiffe_id: /{id}, parent_id: /host, selectors: [{selectors}]}}\n"
+            )
+        };
+        let entries = String::from_iter(entries.iter().map(entry));
+        let path = file(&cluster, &format!("set: s\nentries:\n{entries}"))?;
+        anyhow::Ok(format!("apply {path} -prune -yes"))
+    };
+    let uid = "'unix:uid:1'";
+    let (web, admin) = (("web", "web", uid), ("admin", "admin", uid));
+    cluster.ok(&apply(&[web, admin])?)?;
+    let before = cluster.ok("export")?;
+
+    for instead_of_web in [
+        ("new", "other", uid),
+        ("new", "web", "'unix:uid:1', 'unix:gid:1'"),
+        ("new", "web", "'unix:user:web'"),
+    ] {
+        cluster.refused(&apply(&[instead_of_web, admin])?, "move new below admin")?;
+    }
+    let new = ("new", "new", uid);
+    cluster.refused(&apply(&[new, web, admin])?, "move new below web")?;
+    cluster.says(&apply(&[admin, web])?, "move admin below web")?;
+    assert_eq!(cluster.ok("export")?, before);
+
+    // The order of entries for different processes does not matter, until one gets the other's selector.
+    let db = ("db", "db", "'unix:uid:2'");
+    cluster.ok(&apply(&[db, web, admin])?)?;
+    let changed = apply(&[("db", "db", uid), web, admin])?;
+    cluster.refused(&changed, "move db below web")?;
+
+    // The first entry was deleted by accident. The error's command makes it the first again.
+    cluster.ok("entry delete -entryID web")?;
+    let again = apply(&[web, admin])?;
+    cluster.refused(&again, "chancery entry delete -entryID admin")?;
+    cluster.ok("entry delete -entryID admin")?;
+    cluster.ok(&again)?;
+    assert_eq!(cluster.ok("export")?, before);
+    Ok(())
+}
+
+#[test]
 fn export_then_apply_keeps_the_order_across_sets() -> anyhow::Result<()> {
     let (old, new) = (start(1, "")?, start(1, "")?);
     let apply =
@@ -374,7 +420,7 @@ fn apply_changes_across_sets_work_and_undeclared_sets_are_named() -> anyhow::Res
     file(
         &cluster,
         &[
-            set("a", &["one", "two", "moved"]),
+            set("a", &["one", "moved", "two"]),
             set("b", &["new"]),
             set("base", &[]),
             set("pay", &[]),
@@ -384,7 +430,7 @@ fn apply_changes_across_sets_work_and_undeclared_sets_are_named() -> anyhow::Res
     cluster.ok(&format!("apply {path} -yes -prune -adopt"))?;
     cluster.says("department list", "no departments")?;
 
-    file(&cluster, &set("a", &["one", "two", "moved"]))?;
+    file(&cluster, &set("a", &["one", "moved", "two"]))?;
     cluster.says(&format!("plan {path} -prune"), "stay in force: b;")?;
     cluster.ok(&format!("plan {path} -owns a*"))?;
     assert_eq!(

@@ -4,6 +4,7 @@ mod apply;
 mod export;
 mod files;
 mod list;
+mod order;
 mod plan;
 mod print;
 mod schedule;

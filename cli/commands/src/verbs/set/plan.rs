@@ -12,6 +12,7 @@ use chancery_api::chancery::set::v1::{
 use chancery_manifest::{Declared, DeclaredSet, KINDS, Manifest, Problem, kind_name};
 use prost::Message as _;
 
+use super::order::{self, Placed};
 use super::{PlanFlags, client, for_each_page, schedule, steps, warnings};
 
 /// Limits of one comparison.
@@ -33,6 +34,8 @@ pub(super) struct SetPlan<'m> {
     pub(super) not_adopted: usize,
     /// Objects of the set that no file declares, and that stay.
     pub(super) not_pruned: usize,
+    /// The declared entries that processes receive.
+    pub(super) placed: Vec<Placed<'m>>,
     /// Hashes of the agents that see a change.
     pub(super) agents: HashSet<u64>,
     /// The warnings of the server, each with the first object and field that has it.
@@ -115,6 +118,7 @@ async fn compare_all<'m>(
             unchanged: 0,
             not_adopted: 0,
             not_pruned: 0,
+            placed: Vec::new(),
             agents: HashSet::new(),
             warnings: BTreeMap::new(),
             deletes_departments_last: false,
@@ -143,6 +147,9 @@ async fn compare_all<'m>(
             Action::Delete => (true, -i32::from(change.kind), change.action),
             action => (false, i32::from(change.kind), action),
         });
+    }
+    if is_whole {
+        order::check(&mut plans, problems);
     }
     let changing = plans
         .iter()
@@ -198,7 +205,9 @@ impl<'m> SetPlan<'m> {
                 wanted.push(declared.object.clone());
             }
             let differences = self.differences(session, wanted, Vec::new()).await?;
+            let now = session.host().now_unix_s;
             for (declared, difference) in all[done..].iter().zip(differences) {
+                self.placed.extend(Placed::of(declared, &difference, now));
                 problems.extend(self.decide(declared, difference, adopts, names).err());
                 done += 1;
             }
@@ -221,6 +230,7 @@ impl<'m> SetPlan<'m> {
             wanted,
             problem,
             warnings,
+            position: _,
         } = difference;
         for warning in warnings {
             self.warnings

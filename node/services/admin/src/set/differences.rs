@@ -1,5 +1,6 @@
 //! Compares objects with those that exist, and finds the agents that would see a change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -98,6 +99,7 @@ impl Call<'_> {
                 .as_ref()
                 .map(|_| self.sight.set_of(&directory, &row_key))
                 .unwrap_or_default(),
+            position: position(&directory, &wanted, stored.as_ref()),
             ..api::Difference::default()
         };
         if stored
@@ -232,6 +234,26 @@ impl Call<'_> {
             _ => Ok(()),
         }
     }
+}
+
+/// The position of an entry after the change. A renamed entry inherits that of the one that it replaces.
+fn position(directory: &Directory, wanted: &SetObject, stored: Option<&SetObject>) -> Option<u64> {
+    let wanted = match (wanted, stored) {
+        _ if !directory.cluster().is_upgraded() => return None,
+        (_, Some(SetObject::Entry(stored))) => return Some(stored.position().into()),
+        (SetObject::Entry(wanted), _) => wanted,
+        _ => return None,
+    };
+    // It is in both lists, and either may be long. So the search ends with the shorter one.
+    let named = directory.entries_named(&wanted.spiffe_path);
+    let siblings = directory.entries_of_parent_after(&wanted.parent_path, 0);
+    let replaced = named.zip(siblings).flat_map(|(a, b)| [a, b]).find(|other| {
+        other.spiffe_path == wanted.spiffe_path
+            && other.parent_path == wanted.parent_path
+            && BTreeSet::from_iter(other.selectors.iter())
+                == BTreeSet::from_iter(wanted.selectors.iter())
+    });
+    Some(replaced.map_or(u64::MAX, |entry| entry.position().into()))
 }
 
 fn check_dns_names(wanted: &SetObject, stored: Option<&SetObject>) -> Result<(), api::Problem> {
