@@ -10,6 +10,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 use url::Url;
 
+use crate::addresses::{Attempt, FailedAddresses};
 use crate::throttle::{Holds, Throttled};
 use crate::{Error, ErrorKind, Proxy, Request, Response, Roots, Route, Tls, exchange};
 
@@ -19,8 +20,8 @@ const REDIRECTS_MAX: usize = 10;
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(16);
 
-/// An HTTP client. Its clones share the limit of concurrent requests, and the times until which
-/// servers have asked for no requests.
+/// An HTTP client. Its clones share the limit of concurrent requests, the times until which servers
+/// have asked for no requests, and the addresses that have failed.
 #[derive(Debug, Clone)]
 pub struct Client(Arc<Shared>);
 
@@ -45,6 +46,7 @@ struct Shared {
     attempts: u32,
     permits: Arc<Semaphore>,
     holds: Arc<Holds>,
+    failed: Arc<FailedAddresses>,
 }
 
 impl Builder {
@@ -96,6 +98,7 @@ impl Builder {
             attempts: self.attempts,
             permits: Arc::new(Semaphore::new(self.concurrent_max)),
             holds: Arc::default(),
+            failed: Arc::default(),
         }))
     }
 }
@@ -122,6 +125,7 @@ impl Client {
             route: Arc::clone(&self.0.route),
             permits: Arc::clone(&self.0.permits),
             holds: Arc::clone(&self.0.holds),
+            failed: Arc::clone(&self.0.failed),
             ..*self.0
         }))
     }
@@ -195,7 +199,9 @@ impl Client {
                 Some((_, throttled)) => return Err(ErrorKind::Throttled(throttled)),
             }
         };
-        let response = exchange::send(request, route, tls, self.0.bytes_max).await?;
+        let attempt = Attempt::begin(&self.0.failed);
+        let response = exchange::send(request, route, &attempt, tls, self.0.bytes_max).await?;
+        attempt.end(response.status().is_server_error());
         match Throttled::of(request, &response) {
             Some(throttled) => {
                 holds.insert(request, &throttled);

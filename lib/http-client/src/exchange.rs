@@ -12,6 +12,7 @@ use hyper_util::rt::TokioExecutor;
 use rustls::ClientConfig;
 use url::Position;
 
+use crate::addresses::Attempt;
 use crate::error::is_end_of_stream;
 use crate::route::Dial;
 use crate::{ErrorKind, Request, Response, Route};
@@ -22,10 +23,11 @@ pub const USER_AGENT: &str = concat!("chancery/", env!("CARGO_PKG_VERSION"));
 pub(crate) async fn send(
     request: &Request,
     route: &Arc<Route>,
+    attempt: &Attempt,
     tls: Option<Arc<ClientConfig>>,
     bytes_max: usize,
 ) -> Result<Response, ErrorKind> {
-    let dial = Dial::new(route, &request.url)?;
+    let dial = Dial::new(route, &request.url, attempt)?;
     let mut message = message(request)?;
     let forwarder = dial.forwarder().cloned();
     if let Some(credentials) = forwarder.as_ref().and_then(|proxy| proxy.authorization()) {

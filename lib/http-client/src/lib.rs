@@ -7,6 +7,7 @@
 //! | `request` | [`Request`]: what is sent, and whether it is safe to repeat |
 //! | `exchange` | one attempt, on a connection of its own |
 //! | `route` | [`Route`]: connects directly, through a proxy or to a Unix socket |
+//! | `addresses` | remembers the addresses of a name at which requests have failed |
 //! | `proxy` | [`Proxy`]: the proxy variables, and tunnels |
 //! | `throttle` | reads and remembers `Retry-After` |
 //! | `tls` | [`Tls`] and [`Roots`]: which servers are trusted |
@@ -15,6 +16,7 @@
 //! The client speaks HTTP/1.1 and keeps no idle connections. A request that is not safe to repeat
 //! therefore never fails because the server has just closed one.
 
+mod addresses;
 mod client;
 mod error;
 mod exchange;

@@ -4,11 +4,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::Uri;
+use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -16,6 +17,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tower::{Service, ServiceExt as _};
 use url::{Host, Url};
 
+use crate::addresses::{Attempt, FailedAddresses};
 use crate::error::root_cause;
 use crate::proxy::ProxyServer;
 use crate::{ErrorKind, Proxy};
@@ -45,10 +47,13 @@ pub(crate) struct Dial {
     host: String,
     port: u16,
     has_tls: bool,
+    failed: Arc<FailedAddresses>,
+    /// Receives the address that accepts the connection.
+    server: Arc<OnceLock<SocketAddr>>,
 }
 
 impl Dial {
-    pub(crate) fn new(route: &Arc<Route>, url: &Url) -> Result<Self, ErrorKind> {
+    pub(crate) fn new(route: &Arc<Route>, url: &Url, attempt: &Attempt) -> Result<Self, ErrorKind> {
         let host = match url.host() {
             Some(Host::Ipv6(ip)) => ip.to_string(),
             Some(host) => host.to_string(),
@@ -66,6 +71,8 @@ impl Dial {
             host,
             port,
             has_tls,
+            failed: Arc::clone(&attempt.addresses),
+            server: Arc::clone(&attempt.server),
         })
     }
 
@@ -83,10 +90,14 @@ impl Dial {
             (_, Some(proxy)) => Box::new(proxy.connect().await?),
             (Route::Unix(path), _) => Box::new(UnixStream::connect(path).await.map_err(text)?),
             (Route::Addresses(all), _) => {
-                Box::new(TcpStream::connect(&all[..]).await.map_err(text)?)
+                let all = self.failed.sorted(all.iter().copied());
+                self.connected(TcpStream::connect(&all[..]).await.map_err(text)?)
             }
             (Route::Proxy(_) | Route::Direct, None) => {
-                let mut connector = HttpConnector::new();
+                let mut connector = HttpConnector::new_with_resolver(Resolver {
+                    failed: Arc::clone(&self.failed),
+                    port: self.port,
+                });
                 connector.enforce_http(false);
                 connector.set_nodelay(true);
                 connector.set_connect_timeout(Some(CONNECT_LIMIT));
@@ -103,8 +114,44 @@ impl Dial {
                         why => why,
                     }
                         });
-                Box::new(stream?.into_inner())
+                self.connected(stream?.into_inner())
             }
+        })
+    }
+
+    fn connected(&self, stream: TcpStream) -> Box<dyn Io> {
+        if let Ok(address) = stream.peer_addr() {
+            self.server.get_or_init(|| address);
+        }
+        Box::new(stream)
+    }
+}
+
+/// The system's resolver, with the addresses that have failed last.
+#[derive(Clone)]
+struct Resolver {
+    failed: Arc<FailedAddresses>,
+    port: u16,
+}
+
+impl Service<Name> for Resolver {
+    type Response = std::vec::IntoIter<SocketAddr>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        let Self { failed, port } = self.clone();
+        Box::pin(async move {
+            let found = GaiResolver::new().oneshot(name).await?;
+            let with_port = found.map(|mut address| {
+                address.set_port(port);
+                address
+            });
+            Ok(failed.sorted(with_port).into_iter())
         })
     }
 }

@@ -509,3 +509,25 @@ async fn send_post_is_repeated_only_if_marked() -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn send_after_a_failure_prefers_another_address() -> anyhow::Result<()> {
+    let hang = Reply::raw("", Then::Wait);
+    for fault in [hang, Reply::new("503 No quorum", "")] {
+        let mut bad = Server::tcp(None, vec![fault]).await?;
+        let good = Server::tcp(None, vec![Reply::new("200 OK", "")]).await?;
+        let addresses = [bad.port, good.port].map(|port| ([127, 0, 0, 1], port).into());
+        let route = Route::Addresses(addresses.into());
+        let client = Client::builder().route(route).build();
+        let request = Request::post("http://issuer.test/".parse()?, "");
+
+        let first = client.send(request.clone().time_limit(Duration::from_secs(2)));
+        ensure!(!first.await.is_ok_and(|response| response.status() == 200));
+        for _ in 0..2 {
+            ensure!(client.send(request.clone()).await?.status() == 200);
+        }
+        let seen = bad.requests.wait_for(|all| !all.is_empty()).await?.len();
+        assert_eq!(seen, 1);
+    }
+    Ok(())
+}
