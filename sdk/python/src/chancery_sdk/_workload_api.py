@@ -67,6 +67,10 @@ class Watcher[Response: Message](ABC):
     def _apply(self, message: Response) -> None:
         """Handles a message, and sets `_ready` when there is a result."""
 
+    def _metadata(self) -> list[tuple[str, str]]:
+        """Further metadata of the next stream."""
+        return []
+
     def _on_disconnect(self) -> None:
         """Runs when the stream has ended."""
 
@@ -80,7 +84,7 @@ class Watcher[Response: Message](ABC):
             problem, retry_after = "the stream ended", None
             try:
                 with closing(await Connection.open_unix(path)) as connection:
-                    stream = connection.stream(self._method, self._request, self._response_type, _METADATA)
+                    stream = connection.stream(self._method, self._request, self._response_type, _METADATA + self._metadata())
                     async with aclosing(stream):
                         async for message in stream:
                             self._apply(message)

@@ -1,5 +1,6 @@
 """The SVIDs of this process, from the Workload API."""
 
+import re
 import ssl
 import time
 from abc import ABC, abstractmethod
@@ -19,6 +20,7 @@ _FETCH_SECONDS = 30
 # How long a caller that has a valid JWT-SVID waits for its replacement.
 _REPLACE_SECONDS = 1
 _MAX_NAMED_IDS = 20
+_SPIFFE_ID = re.compile(r"spiffe://[\w./-]+", re.ASCII)
 
 
 class SvidHolder(ABC):
@@ -130,6 +132,10 @@ class X509Source(WatcherWithLocks[_messages.X509SVIDResponse], SvidHolder):
             )
             return
         self._set_ready()
+
+    def _metadata(self) -> list[tuple[str, str]]:
+        """Names the identity, or the agent would wait for the SVID of the process's first one."""
+        return [("chancery-spiffe-id", self._spiffe_id)] if self._spiffe_id and _SPIFFE_ID.fullmatch(self._spiffe_id) else []
 
     def _on_error(self, error: Exception) -> None:
         if isinstance(error, PermissionDeniedError):

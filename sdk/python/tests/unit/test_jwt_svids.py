@@ -4,7 +4,7 @@ import time
 
 import pytest
 from harness import eventually
-from test_locks import FETCH_SVID, LOCKED, WATCH, api, change, source_of
+from test_locks import FETCH_SVID, LOCKED, TOOLS, WATCH, api, change, source_of
 from test_verifiers import JWK, JWKS, ODD_VALUES, sign
 from workload_api import PERMISSION_DENIED, UNAVAILABLE
 
@@ -93,3 +93,13 @@ async def test_jwt_svid_after_the_identity_is_withdrawn_raises(api):
         await eventually("the next stream", lambda: api.calls[FETCH_SVID] > 1)
         with pytest.raises(PermissionDeniedError):
             await source.jwt_svid("db")
+
+
+@pytest.mark.parametrize("spiffe_id", [TOOLS, None])
+async def test_source_names_its_identity_to_the_agent_once_it_is_known(api, spiffe_id):
+    api.send(WATCH, change())
+    async with source_of(api, spiffe_id):
+        assert api.headers[FETCH_SVID].get("chancery-spiffe-id") == spiffe_id
+        api.send(FETCH_SVID, UNAVAILABLE)
+        await eventually("the next stream", lambda: api.calls[FETCH_SVID] > 1)
+        assert api.headers[FETCH_SVID]["chancery-spiffe-id"] == TOOLS

@@ -54,11 +54,11 @@ def refuses(copy, spiffe_id, issued_at=0):
     return False
 
 
-def source_of(api):
+def source_of(api, spiffe_id=None):
     key = OWN.key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
     svid = _messages.X509SVID(spiffe_id=TOOLS, x509_svid=OWN.chain[0], x509_svid_key=key, bundle=ROOTS)
     api.send(FETCH_SVID, _messages.X509SVIDResponse(svids=[svid]))
-    return X509Source(socket=api.socket)
+    return X509Source(spiffe_id, socket=api.socket)
 
 
 def handshake(client_context, server_context):

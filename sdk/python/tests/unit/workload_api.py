@@ -16,6 +16,7 @@ class FakeWorkloadApi:
     def __init__(self, path):
         self.socket = f"unix://{path}"
         self.calls = Counter()
+        self.headers = {}
         self._path = path
         self._queues = defaultdict(asyncio.Queue)
         self._tasks = []
@@ -46,6 +47,7 @@ class FakeWorkloadApi:
                 requests = [event for event in http.receive_data(data) if isinstance(event, h2.events.RequestReceived)]
             stream, method = requests[0].stream_id, dict(requests[0].headers)[":path"]
             self.calls[method] += 1
+            self.headers[method] = dict(requests[0].headers)
             http.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
             while not isinstance(answer := await self._queues[method].get(), int):
                 payload = answer.SerializeToString()
