@@ -53,8 +53,10 @@ def from_file(path: str | os.PathLike[str]) -> GetToken:
 
 def from_github_actions(audience: str) -> GetToken:
     url, bearer = os.environ.get(_GITHUB_URL, ""), os.environ.get(_GITHUB_TOKEN, "").strip()
-    if not url.startswith("https://") or not bearer:
+    if not url or not bearer:
         raise ConfigurationError("pass `get_token` or `token_file`, or give this job in GitHub Actions the permission `id-token: write`")
+    if not url.startswith("https://"):
+        raise ConfigurationError(f"{_GITHUB_URL} must begin with https://")
     client = HttpsClient(url + ("&" if "?" in url else "?") + urlencode({"audience": audience}), None)
 
     def request() -> str:
