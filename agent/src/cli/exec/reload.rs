@@ -74,7 +74,11 @@ async fn run_after_renewals(action: Action, renewed: Arc<Notify>, manager: Optio
             let pause = backoff.next(1.0);
             log(&format!("{error:#}; trying again in {pause:?}"));
             show(manager.as_ref(), &format!("Cannot reload: {error:#}"));
-            tokio::time::sleep(pause).await;
+            // A renewal ends the pause, because the program's SVID is now close to its expiry.
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                () = renewed.notified() => {}
+            }
         }
         show(manager.as_ref(), RUNNING);
     }
