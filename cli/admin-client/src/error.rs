@@ -10,7 +10,7 @@ use chancery_identity::id::IdError;
 use tonic::Code;
 
 use crate::connect::innermost;
-use crate::network::NoNode;
+use crate::network::{NoNode, has_unknown_key};
 use crate::text::code_name;
 use crate::version_check::TooOld;
 
@@ -259,6 +259,12 @@ impl CliError {
                 cause: innermost(cause),
             },
         }
+    }
+
+    /// Whether no known server answers, and one with another key does. After a restore, a command that kept trying would
+    /// seem to run, but never connect again.
+    pub(crate) fn is_cluster_replaced(&self) -> bool {
+        matches!(self.root(), CliError::NoNode(causes) if has_unknown_key(causes))
     }
 
     /// The error below all [`CliError::While`].

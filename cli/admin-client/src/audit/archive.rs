@@ -115,6 +115,7 @@ impl Flags {
                 .await
             {
                 Ok(pass) => pass.problems,
+                Err(error) if error.is_cluster_replaced() => return Err(error),
                 Err(error) => vec![format!("{}; trying again", error.with_causes())],
             };
             input::warn(

@@ -165,7 +165,7 @@ impl Stream {
                     | CliError::NoNode(_)
                     | CliError::NoAnswer { .. }
                     | CliError::Refused(_)),
-                ) if self.follow => {
+                ) if self.follow && !error.is_cluster_replaced() => {
                     if std::mem::take(&mut is_connected) {
                         let text = format!("{}; trying again", error.with_causes());
                         input::warn(&[text], session.host())?;

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::call::is_repeatable;
 use self::connection::Connection;
 pub use self::credentials::{Credentials, SignInKey};
+pub(crate) use self::trust::has_unknown_key;
 use crate::contexts::Context;
 use crate::error::CliError;
 use crate::target::Scope;

@@ -22,6 +22,9 @@ use crate::error::CliError;
 
 const UNKNOWN_KEY: &str = "if the cluster was restored or all its nodes were replaced, \
     run `chancery context add` again with -force, or sign in with a new invitation";
+/// The same if the keys were learned by this command, and are not stored.
+const UNKNOWN_KEY_SINCE_START: &str =
+    "if the cluster was restored or all its nodes were replaced, run this command again";
 
 /// The TLS configuration for new connections. It reads the credentials again, so that a command
 /// that runs for long gets a renewed SVID or a new sign-in.
@@ -41,11 +44,20 @@ pub(super) async fn client_config(
         node_keys::pin(
             &mut config,
             pins.iter().map(|node| node.key_sha256.clone()).collect(),
-            UNKNOWN_KEY,
+            if context.nodes.is_empty() {
+                UNKNOWN_KEY_SINCE_START
+            } else {
+                UNKNOWN_KEY
+            },
         );
     }
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
+}
+
+/// Whether these causes of failed connections include a server whose key is not pinned.
+pub(crate) fn has_unknown_key(causes: &str) -> bool {
+    causes.contains(UNKNOWN_KEY) || causes.contains(UNKNOWN_KEY_SINCE_START)
 }
 
 /// Why a handshake failed, and what to do.
