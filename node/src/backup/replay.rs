@@ -217,9 +217,9 @@ impl Replay {
             .filter_map(|(withdrawal, result)| match (withdrawal, result) {
                 (_, WithdrawalResult::Unchanged) => None,
                 (Withdrawal::Narrow(bound), WithdrawalResult::Deleted) => {
-                    Some(describe(&Withdrawal::Delete(bound.object())))
+                    describe(&Withdrawal::Delete(bound.object()))
                 }
-                _ => Some(describe(withdrawal)),
+                _ => describe(withdrawal),
             })
             .collect();
         applied.dedup();
@@ -233,7 +233,9 @@ impl Replay {
         let has_changed = |result: &Option<WithdrawalResult>| {
             result.is_some_and(|result| result != WithdrawalResult::Unchanged)
         };
-        let positions = changes.iter().filter(|(_, result)| has_changed(result));
+        let positions = changes.iter().filter(|(change, result)| {
+            has_changed(result) && change.withdrawal.as_deref().and_then(describe).is_some()
+        });
         ReplayReport {
             applied_positions: positions.map(|(change, _)| change.log_index).collect(),
             skipped: self.is_skipped,
@@ -406,7 +408,8 @@ fn of_earlier_restores(
     }))
 }
 
-fn describe(withdrawal: &Withdrawal) -> String {
+/// `None` for a lasting key, because a line for each host would hide the locks.
+fn describe(withdrawal: &Withdrawal) -> Option<String> {
     let object = |object: &Object| {
         let (kind, name) = match object {
             Object::Entry(id) => ("entry".to_owned(), id),
@@ -431,8 +434,9 @@ fn describe(withdrawal: &Withdrawal) -> String {
         Withdrawal::Unlock(lock) => ("unlocked", &lock.target),
         Withdrawal::Ban(agent) => ("banned", &agent.path),
         Withdrawal::Evict { path, .. } => ("evicted", path),
-        Withdrawal::Delete(deleted) => return format!("deleted {}", object(deleted)),
-        Withdrawal::Narrow(bound) => return format!("narrowed {}", object(&bound.object())),
+        Withdrawal::Delete(deleted) => return Some(format!("deleted {}", object(deleted))),
+        Withdrawal::Narrow(bound) => return Some(format!("narrowed {}", object(&bound.object()))),
+        Withdrawal::RegisterLastingKey { .. } => return None,
         Withdrawal::RevokeInSwarm { path, .. } => ("revoked", path),
         Withdrawal::EndRevocation(path) => ("withdrew the revocation of", path),
         Withdrawal::Suspend(department) => ("suspended", &department.name),
@@ -444,5 +448,5 @@ fn describe(withdrawal: &Withdrawal) -> String {
         Withdrawal::Revoke(authority) => ("revoked authority", &authority.id),
         Withdrawal::RemoveFromBundle(key) => ("removed from the trust bundle: key", &key.id),
     };
-    format!("{action} {}", shell_word(name))
+    Some(format!("{action} {}", shell_word(name)))
 }

@@ -10,9 +10,10 @@ use chancery_raft_store::apply::WithdrawalResult;
 use serde_json::Value;
 
 /// These fields grant nothing, or have commands of their own.
-const NOT_COMPARED: [&str; 6] = [
+const NOT_COMPARED: [&str; 7] = [
     "revision",
     "serial",
+    "lasting_key",
     "origin",
     "enrolled_entries",
     "suspended",
@@ -210,11 +211,11 @@ impl ObjectHistory {
                 format!("department show {name}  # it is suspended again")
             }
             "authority" if is_set("compromised") || is_set("tainted") => format!(
-                "rotate {}-kind {}  # the authority {name} is trusted again",
+                "rotate {} -kind {}  # the authority {name} is trusted again",
                 if values["compromised"] == true {
-                    "-compromised "
+                    "-compromised"
                 } else {
-                    ""
+                    "-retire"
                 },
                 shell_word(values["kind"].as_str()?)
             ),

@@ -13,7 +13,7 @@ use crate::model::{Authority, AuthorityKind, AuthorityStatus, Binding, Lock, Ret
 use crate::store::StoreError;
 use crate::view::{Table, Txn};
 
-/// A change that takes access away, or the lift of such a change.
+/// A change that takes access away, the lift of such a change, or a key that a host needs after the restore.
 #[derive(Clone, Debug)]
 pub enum Withdrawal {
     /// A lock or a rekey.
@@ -56,6 +56,14 @@ pub enum Withdrawal {
     Revoke(AuthorityName),
     /// Removes an upstream root or a downstream cluster's key from the trust bundle.
     RemoveFromBundle(AuthorityName),
+    /// Registers the lasting key of an agent that has none. Without it, the agent could not return if its SVID is from a
+    /// root that the state lacks.
+    RegisterLastingKey {
+        /// The agent's path.
+        path: String,
+        /// SHA-256 of the public key.
+        key_sha256: [u8; 32],
+    },
 }
 
 /// An object that gives access.
@@ -100,6 +108,7 @@ impl Withdrawal {
                 }
                 | Self::Resume(_)
                 | Self::EndRevocation(_)
+                | Self::RegisterLastingKey { .. }
         )
     }
 
@@ -162,6 +171,14 @@ impl Withdrawal {
                 let _ = department::suspend(txn, name, !self.is_lift())?;
             }
             Self::RetireCluster(retired) => retirement::repeat(txn, retired)?,
+            Self::RegisterLastingKey { path, key_sha256 } => {
+                if let Some(mut agent) = txn.agent(path)?
+                    && agent.lasting_key.is_empty()
+                {
+                    agent.lasting_key = key_sha256.to_vec();
+                    txn.put_agent(&agent);
+                }
+            }
             Self::MarkCompromised(name) | Self::Revoke(name) => {
                 self.change_authorities(txn, name)?
             }

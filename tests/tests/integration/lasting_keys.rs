@@ -8,6 +8,11 @@ fn hosts_return_after_restore_rotation_and_twenty_days() -> anyhow::Result<()> {
 }
 
 #[test]
+fn restore_takes_a_later_lasting_key_from_the_archive_which_then_exits() -> anyhow::Result<()> {
+    run("lasting_keys.sh", "key_after_the_backup")
+}
+
+#[test]
 fn old_copy_of_a_disk_is_refused_before_and_after_a_restore() -> anyhow::Result<()> {
     run("lasting_keys.sh", "old_copies")
 }

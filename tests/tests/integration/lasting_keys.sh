@@ -97,6 +97,52 @@ is_below() { # a host, a file with one root
         openssl verify -CAfile "$2" -untrusted "$1/svid.0.pem" "$1/svid.0.pem"
 }
 
+has_ended() { ! kill -0 "${PID[$1]}"; }
+
+# As after an upgrade, the host registers its key only after the backup.
+key_after_the_backup() {
+    first
+    at 1 invite host web | chancery-agent join -dir web
+    key=web/chancery-agent.data/agent.lasting-key
+    mkdir -p "$key"
+    run_agent web
+    at 1 entry create -parentID "$S/web" -spiffeID "$S/archive" -selector "unix:uid:$UID"
+    at 1 role bind auditor -spiffeID "$S/archive" -all
+    eventually grep 'cannot save a lasting key' web.log
+    eventually is_signed_for web
+    remote=(-server "127.0.0.1:$((PORT + 3))" -workloadSocket "$PWD/web/public/api.sock")
+    chancery audit archive archive -follow "${remote[@]}" >archive.log 2>&1 & PID[archive]=$!
+    chancery audit export -follow "${remote[@]}" >exported 2>export.log & PID[export]=$!
+    eventually grep Copied archive.log
+    eventually test -s exported
+    at 1 bundle show >old.pem
+    back_up
+
+    rmdir "$key"
+    old=$(at 1 localauthority x509 show | awk '/Authority ID/ && !seen++ { print $3 }')
+    new=$(at 1 localauthority x509 prepare | awk '/Authority ID/ && !seen++ { print $3 }')
+    eventually at 1 localauthority x509 activate -authorityID "$new"
+    at 1 localauthority x509 taint -authorityID "$old"
+    eventually prints lasting_key chancery audit search -dir archive -log admin -limit 0 -output json
+
+    stop 1
+    rm -r 1
+    prints 'rotate -retire -kind x509' set_up 1 init -restore backups/*.age -recoveryKeyFile 1.recovery-key -auditArchive archive
+    grep 'No later lock' out
+    start 1
+    at 1 agent allow-returns
+    eventually is_below web old.pem
+    eventually is_signed_for web
+
+    for name in archive export; do
+        eventually has_ended "$name"
+        fails wait "${PID[$name]}"
+        unset "PID[$name]"
+        grep 'run this command again' "$name.log"
+    done
+    eventually prints 'Copied [1-9]' chancery audit archive archive "${remote[@]}"
+}
+
 restore_before_a_taint() {
     first
     host 1 web ''

@@ -78,9 +78,7 @@ impl Describer {
     pub(crate) fn change(&self, command: &str, row: &RowChange) -> Option<Described> {
         match Table::of(&row.key)?.0 {
             Table::Entries => of("entry", row, |entry| self.entry(entry)),
-            Table::Agents => of("agent", row, |agent| {
-                self.agent(agent, command == "return_agent")
-            }),
+            Table::Agents => of("agent", row, |agent| self.agent(agent, command)),
             Table::JoinTokens => of("join_token", row, join_token),
             Table::Authorities => of("authority", row, authority),
             Table::Intents => of("key_slot", row, key_slot),
@@ -178,7 +176,7 @@ impl Describer {
     }
 
     /// A join token in its ID is used up.
-    fn agent(&self, agent: Agent, has_serial: bool) -> Named {
+    fn agent(&self, agent: Agent, command: &str) -> Named {
         let mut selectors = selectors(&agent.selectors);
         selectors.sort();
         let mut value = json!({
@@ -188,7 +186,10 @@ impl Describer {
             "banned": agent.is_banned_for_good(),
             "can_reattest": agent.can_reattest,
         });
-        if has_serial {
+        if command == "register_lasting_key" && !agent.lasting_key.is_empty() {
+            value["lasting_key"] = hex::encode(&agent.lasting_key).into();
+        }
+        if command == "return_agent" {
             value["serial"] = json!(
                 agent
                     .pending

@@ -340,7 +340,7 @@ impl<'a> Collector<'a> {
                     other => !other.is_lift(),
                 });
         let budget = match (withdrawal.filter(|_| is_signed), event.restricted) {
-            (None, _) => Budget::Others,
+            (None | Some(Withdrawal::RegisterLastingKey { .. }), _) => Budget::Others,
             (Some(Withdrawal::Narrow(_)), _) if event.before.is_null() => Budget::Others,
             (
                 Some(

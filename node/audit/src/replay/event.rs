@@ -61,6 +61,13 @@ impl ChangeEvent {
                 lifts_ban: self.before["banned"] == true,
             },
             "agent" if is_set("banned") => Withdrawal::Ban(self.ban(path()?)),
+            "agent" if self.after["lasting_key"].is_string() => Withdrawal::RegisterLastingKey {
+                path: path()?,
+                key_sha256: hex::decode(self.text("lasting_key"))
+                    .ok()?
+                    .try_into()
+                    .ok()?,
+            },
             "department" if is_set("suspended") => Withdrawal::Suspend(department()),
             "department"
                 if self.before["suspended"] == true && self.after["suspended"] == false =>

@@ -171,6 +171,7 @@ fn names(later: &LaterChanges) -> Vec<String> {
         Withdrawal::Unlock(lock) => format!("lift {}", lock.target),
         Withdrawal::Delete(Object::Entry(id)) => format!("delete {id}"),
         Withdrawal::Narrow(bound) => format!("narrow {:?}", bound.object()).replace('"', ""),
+        Withdrawal::RegisterLastingKey { path, .. } => format!("key of {path}"),
         other => panic!("{other:?}"),
     }))
 }
@@ -215,6 +216,23 @@ fn read_mistake_is_undone_only_if_period_and_actor_match() {
     assert_eq!(left(Some(12), Some(12), None), "delete a, delete c");
     assert_eq!(left(Some(12), None, Some("alice")), "delete a");
     assert_eq!(left(Some(12), None, Some("bob")), left(None, None, None));
+}
+
+#[test]
+fn read_lasting_key_needs_the_trust_of_a_lift_and_never_stops_a_restore() {
+    let registers = |node: Node, key: &str| {
+        let (id, after) = ("spiffe://example.org/a", json!({"lasting_key": key}));
+        node.values(11, "agent", id, json!({}), after)
+    };
+    let key = "ab".repeat(32);
+    let real = registers(Node::new(1, SECRET), &key);
+    assert_eq!(applied(&[&real]), ["key of /a"]);
+    let other_log = Node::new(2, SECRET).signed(11, LOCK, "b");
+    assert_eq!(applied(&[&real, &other_log]), ["lock b"]);
+    assert!(applied(&[&registers(Node::new(1, SECRET), "ab")]).is_empty());
+    let forged = read(&[&registers(Node::new(1, b"forged"), &key)]);
+    assert!(names(&forged).is_empty());
+    assert_eq!(forged.unverified_withdrawals().count(), 0);
 }
 
 #[test]
