@@ -154,7 +154,7 @@ impl Reason {
             ),
             Self::ReturnsPaused => (
                 "returns paused",
-                "have an expired SVID, and returns are paused since a restore",
+                "need a new SVID, and returns are paused since a restore",
             ),
             Self::UnknownRoot => (
                 "unknown root",
