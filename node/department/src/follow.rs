@@ -31,7 +31,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use crate::estate::{self, Bundles};
-use crate::succession::yield_to_admitted_voters;
+use crate::succession::{relieve_cut_off_leader, yield_to_admitted_voters};
 use crate::{health, locks, returns};
 
 /// How often it checks whether this node leads, and whether there is something to report.
@@ -89,7 +89,10 @@ impl Follower {
     pub async fn run(self) {
         let mut hand_over_at = Instant::now();
         loop {
-            self.until_leading(true).await;
+            tokio::select! {
+                () = self.until_leading(true) => {}
+                () = relieve_cut_off_leader(&self) => {}
+            }
             let status = watch::Sender::new(self.members.report(&*self.this));
             tokio::select! {
                 () = self.until_leading(false) => ESTATE_OUTDATED.clear(""),

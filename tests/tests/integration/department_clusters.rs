@@ -46,3 +46,12 @@ fn enrolment_of_another_department_is_refused() -> anyhow::Result<()> {
 fn suspended_department_vouches_for_nobody() -> anyhow::Result<()> {
     run("department_clusters.sh", "suspended")
 }
+
+mod as_root {
+    use super::run;
+
+    #[test]
+    fn lock_reaches_a_department_whose_leader_cannot_reach_the_parent() -> anyhow::Result<()> {
+        run("department_clusters.sh", "leader_cut_off")
+    }
+}

@@ -2,6 +2,7 @@
 # The scenarios of department_clusters.rs.
 # shellcheck disable=SC2119 # The flags of first are optional.
 set -u
+case $1 in *_cut_off) [ -n "${HAS_OWN_NETWORK:-}" ] || HAS_OWN_NETWORK=1 exec unshare --net bash "$0" "$@" ;; esac
 # shellcheck source=tests/tests/integration/scenario.sh
 . "$(dirname "$0")/scenario.sh"
 
@@ -203,6 +204,22 @@ wrong_enrolment() {
     refuses 'department lab' chancery validate -config 2/chancery.toml
     sed -i 's|"/shop"|"/lab"|' 2/chancery.toml
     start 2
+}
+
+leader_cut_off() {
+    ip link set lo up
+    three_servers
+    # Its group lets the firewall tell this server from the others.
+    stop 2
+    setpriv --regid 4242 --clear-groups chancery run -config 2/chancery.toml >>2.log 2>&1 </dev/null &
+    PID[2]=$!
+    eventually at 2 healthcheck
+    eventually at 2 cluster transfer-leader -to 1
+    iptables -A OUTPUT -p tcp --dport $((PORT + 3)) -m owner --gid-owner 4242 -j REJECT --reject-with tcp-reset
+    eventually prints '^1 +voter' at 3 member list
+    at 1 lock -spiffeID "$S/shop/web" -reason test
+    eventually prints "$S/shop/web" at 3 lock list
+    eventually fails is_signed_for till
 }
 
 "$1"
