@@ -151,9 +151,14 @@ impl Reader {
             is_extract: request.is_extract,
         };
         let copy_of = copy_of(&request.copy_of)?;
+        let audit = self.audit().clone();
         let read = move |directory: &Path| match copy_of {
             Some(writer) => copies::piece(directory, &writer, log, wanted),
-            None => archive::piece(directory, log, wanted),
+            None => archive::piece(directory, log, wanted).inspect(|piece| {
+                if let (None, Some(copied), false) = (piece, wanted.from, wanted.is_extract) {
+                    audit.inner.reveal_loss(log, copied);
+                }
+            }),
         };
         // Before the files are read, so that the piece has all that the digest stands for.
         let notes = self.audit().checkpoints().into_iter().map(|one| one.note);

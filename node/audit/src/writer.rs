@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use chancery_audit_log::read::Position;
 use chancery_audit_log::write::Log;
 use chancery_audit_log::{Events, LogName};
 use chancery_base::environment::Stopwatch;
@@ -159,6 +160,15 @@ impl Inner {
             self.outages(|outages| outages.add(log, lost, cause));
             cause.to_owned()
         })
+    }
+
+    /// See [`Log::begin_segment_if_before`]. It blocks.
+    pub(crate) fn reveal_loss(&self, log: LogName, copied: Position) {
+        let is_stopped = self.queue.is_stopped.load(Ordering::Relaxed);
+        if let Some(logs) = self.logs().filter(|_| !is_stopped) {
+            // After a failure, the holder of the copy asks again when this node has signed anything.
+            let _ = logs[log as usize].begin_segment_if_before(now(), copied);
+        }
     }
 
     fn run(&self, receiver: &Receiver<Message>) {

@@ -83,6 +83,27 @@ older_disk() {
     eventually refuses 'node 3, issuance log: .*only the copy on node 1 has.*new folder' at 2 audit archive passed
 }
 
+# The server writes nothing more to these two logs. One of them is empty on the older disk.
+quiet_older_disk() {
+    first
+    two_more
+    verifies 3 before
+    stop 3
+    cp -a 3 snapshot
+    start 3
+    eventually verifies 3 payroll
+    fails at 3 localauthority x509 activate -authorityID unknown
+    eventually has_copy 1 svid/svid.pem
+    eventually prints 'node 3 ' chancery audit search -log refusals -dir 1/chancery.data/audit/peer-copies
+    lose 3
+    mv snapshot 3
+    start 3
+
+    eventually prints 'node 3, issuance log: the server has lost events' at 2 audit search -log issuance
+    grep "id=$S/payroll" out
+    eventually prints 'node 3, refusals log: the server has lost events' at 2 audit search -log refusals
+}
+
 stop_right_after_signing() {
     first
     two_more

@@ -276,3 +276,27 @@ fn page_after_a_date_far_ahead_does_not_call_kept_events_deleted() {
         assert_eq!(found.warnings.len(), warnings, "{found:?}");
     }
 }
+
+#[test]
+fn begin_segment_if_before_needs_a_copy_that_is_ahead() {
+    let home = Home::new();
+    let log = home.log(1, LogName::Admin);
+    log.append(at(1), &svids(0..2)).unwrap();
+    log.finish_segment().unwrap();
+    let last = log.checkpoint().unwrap();
+    let copied = |more| crate::read::Position {
+        segment: last.origin.segment,
+        index: last.size + more,
+    };
+
+    let log = home.log(1, LogName::Admin);
+    log.recover().unwrap();
+    log.begin_segment_if_before(at(2), copied(0)).unwrap();
+    assert_eq!(home.segments().len(), 1);
+    for second in [3, 4] {
+        log.begin_segment_if_before(at(second), copied(1)).unwrap();
+        assert_eq!(home.segments().len(), 2);
+    }
+    log.finish_segment().unwrap();
+    assert_eq!(home.problems(), [""; 0]);
+}

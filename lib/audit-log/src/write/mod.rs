@@ -22,6 +22,7 @@ use self::retention::Sizes;
 use self::segment::Segment;
 use crate::event::Link;
 use crate::layout::segments;
+use crate::read::Position;
 use crate::{Checkpoint, Events, Index, LogName, Origin, SegmentName, SigningKey, Timestamp};
 
 /// If the clock steps back by more than this, a new segment begins. Smaller steps are hidden.
@@ -131,6 +132,26 @@ impl Log {
             self.finish_segment()?;
         }
         self.append_to_segment(now, events)
+    }
+
+    /// Begins a segment if a copy has reached `copied`, and this log ends before that, as after a restore of the disk.
+    /// The segment's link shows the copy which events are lost. The next event would do that too, but may be days away.
+    ///
+    /// # Errors
+    /// The segment cannot be created.
+    pub fn begin_segment_if_before(&self, now: Timestamp, copied: Position) -> io::Result<()> {
+        let mut state = self.state();
+        let end = state.previous.as_ref().and_then(|link| {
+            Some(Position {
+                segment: SegmentName::parse(&link.segment)?,
+                index: link.size.unwrap_or(0),
+            })
+        });
+        if state.is_recovered && state.open.is_none() && end < Some(copied) {
+            let open = self.begin_segment(&mut state, now)?;
+            state.open = Some(open);
+        }
+        Ok(())
     }
 
     fn append_to_segment(&self, now: Timestamp, events: &Events) -> io::Result<()> {

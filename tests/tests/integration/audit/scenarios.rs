@@ -15,6 +15,11 @@ fn search_and_archive_after_a_disk_is_set_back_read_the_copy() -> anyhow::Result
 }
 
 #[test]
+fn search_after_a_disk_is_set_back_needs_no_later_event() -> anyhow::Result<()> {
+    run("quiet_older_disk")
+}
+
+#[test]
 fn stop_right_after_signing_waits_for_the_copy() -> anyhow::Result<()> {
     run("stop_right_after_signing")
 }
