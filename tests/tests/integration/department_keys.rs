@@ -46,3 +46,8 @@ fn status_with_a_replaced_enrolment_names_both_departments() -> anyhow::Result<(
 fn join_after_set_aside_moves_a_cluster_to_another_department() -> anyhow::Result<()> {
     run("department_keys.sh", "wrong_department")
 }
+
+#[test]
+fn department_that_was_off_drops_the_key_that_the_parent_has_revoked() -> anyhow::Result<()> {
+    run("department_keys.sh", "revoked_while_off")
+}

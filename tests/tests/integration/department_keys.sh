@@ -43,6 +43,22 @@ interrupted_rotation() {
     eventually lacks "$stolen" at 1 bundle show -format spiffe
 }
 
+revoked_while_off() {
+    local stolen
+    mkdir clock
+    export CHANCERY_FAULT_CLOCK_DIR=$PWD/clock
+    department shop
+    stolen=$(jwt_key)
+    eventually prints "$stolen" at 1 bundle show -format spiffe
+    stop 2
+    fails at 1 rotate -compromised -downstream "$S/chancery/departments/shop" -kind jwt -wait 0s
+    eventually lacks "$stolen" at 1 bundle show -format spiffe
+    # Two minutes pass, which the department cannot tell from a jump of its date.
+    echo 120000 >clock/new && mv clock/new clock/all
+    start 2
+    eventually lacks "$stolen" at 2 bundle show -format spiffe
+}
+
 second_enrolment() {
     local stolen other
     department shop

@@ -106,8 +106,9 @@ pub(crate) fn plan(
     });
     plan.warnings
         .extend(pending_key_types.map(|found| found.cause));
-    plan.warnings
-        .extend(date_jump(facts.time).map(text::date_warning));
+    let has_root = rotation.kinds().any(|kind| kind == AuthorityKind::X509);
+    let jump = date_jump(facts.time).filter(|_| has_root);
+    plan.warnings.extend(jump.map(text::date_warning));
     plan
 }
 

@@ -135,7 +135,7 @@ impl Question<'_> {
                 }
             }
             Need::Follows => {
-                all.push(Verifier::Clock);
+                all.extend(self.depends_on_date().then_some(Verifier::Clock));
                 if !self.is_theft
                     && directory
                         .members()
@@ -229,6 +229,14 @@ impl Question<'_> {
             },
             Verifier::Backup(missing) => self.of_backup(*missing),
         }
+    }
+
+    /// Whether a wrong date would make the taint a mistake. A root from a wrong date is invalid after the correction, so
+    /// hosts need the old one. A key for tokens needs the wait only if the date may be why it is retired.
+    fn depends_on_date(&self) -> bool {
+        let open = self.directory.rotations().open();
+        let is_asked_for = self.is_theft || open.is_some_and(|open| open.replaces(self.authority));
+        self.authority.kind() == AuthorityKind::X509 || !is_asked_for
     }
 
     /// What the revocation of a root needs, or has left to do. A stolen root never waits for a backup.

@@ -741,10 +741,12 @@ impl World {
                     .named
                     .extend(left.iter().map(|name| format!("{name} at the end"))),
                 Command::RevokeAuthority(name) => self.check_revocation(&name.id, &left)?,
-                Command::TaintAuthority(_)
-                    if date_jump(facts.time).is_some() && !self.is_forced =>
+                Command::TaintAuthority(name)
+                    if name.kind == i32::from(AuthorityKind::X509)
+                        && date_jump(facts.time).is_some()
+                        && !self.is_forced =>
                 {
-                    return Err("a key is tainted while the date is in doubt".to_owned());
+                    return Err("a root is tainted while the date is in doubt".to_owned());
                 }
                 _ => {}
             }
