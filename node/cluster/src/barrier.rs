@@ -367,10 +367,11 @@ impl Consensus {
         let read_index = LinearizerOption::new(Some(Duration::ZERO), mode == ReadIndexMode::Prompt);
         let read_index = read_index.with_wait_timeout(QUORUM_TIMEOUT);
         let confirmed = self.inner.raft.get_read_linearizer(read_index).await;
-        Ok(confirmed
-            .map_err(|e| BarrierError(e.to_string()))?
-            .read_log_id()
-            .index())
+        let confirmed = confirmed.map_err(|error| match error.forward_to_leader() {
+            Some(_) => BarrierError("the leader is changing".into()),
+            None => BarrierError(error.to_string()),
+        });
+        Ok(confirmed?.read_log_id().index())
     }
 }
 
