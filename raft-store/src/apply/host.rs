@@ -14,14 +14,18 @@ use crate::model::{
 use crate::store::StoreError;
 use crate::view::{Similarity, Txn};
 
-/// Gives an attesting agent the name that its token claims, and evicts the host that it replaces.
-pub(super) fn take_name(txn: &mut Txn<'_>, claim: &NameClaim, command: &AttestAgent) -> Ruling {
+/// Gives an attesting agent the name that its token claims, and evicts and returns the host that it replaces.
+pub(super) fn take_name(
+    txn: &mut Txn<'_>,
+    claim: &NameClaim,
+    command: &AttestAgent,
+) -> Result<Result<Option<Agent>, Refusal>, StoreError> {
     let Some(alias) = txn.entry(&claim.alias_id)?.filter(Entry::is_automatic) else {
-        return Ok(Ok(Outcome::default()));
+        return Ok(Ok(None));
     };
     let holders = txn.name_holders(&alias.spiffe_path, &command.path)?;
     let mut replaced = match holders.admit(claim) {
-        Ok(host) => host.map(|host| host.path.clone()),
+        Ok(host) => host.cloned(),
         Err(refusal) => return Ok(Err(refusal)),
     };
     let is_asked_for = match claim.naming() {
@@ -39,9 +43,9 @@ pub(super) fn take_name(txn: &mut Txn<'_>, claim: &NameClaim, command: &AttestAg
         && !former.machine.is_empty()
         && former.machine == claim.machine
     {
-        replaced = Some(former.path);
+        replaced = Some(former);
     }
-    if let Some(path) = replaced {
+    if let Some(path) = replaced.as_ref().map(|host| host.path.clone()) {
         let _ = agent::delete(txn, &AgentPath { path })?;
     }
     if claim.naming() == Naming::Replacement {
@@ -50,7 +54,7 @@ pub(super) fn take_name(txn: &mut Txn<'_>, claim: &NameClaim, command: &AttestAg
     if alias.parent_path != command.path.as_str() {
         reveal(txn, &alias, &command.path)?;
     }
-    Ok(Ok(Outcome::default()))
+    Ok(Ok(replaced))
 }
 
 /// The other invitations and tokens were meant for the same replacement, so they must not evict the new host.

@@ -13,6 +13,11 @@ fn lock_host_ends_sign_ins_from_its_earlier_address() -> anyhow::Result<()> {
 }
 
 #[test]
+fn lock_host_ends_sign_ins_from_the_host_that_it_has_replaced() -> anyhow::Result<()> {
+    run("stolen_machines.sh", "replaced_host")
+}
+
+#[test]
 fn unlock_host_refuses_older_sign_ins_and_their_guests() -> anyhow::Result<()> {
     run("stolen_machines.sh", "other_network")
 }

@@ -36,8 +36,8 @@ host_lock() {
     fails as responder host list
 }
 
-# The host and a person on it first call from 127.0.0.2, through a relay. The host's key then calls from 127.0.0.1.
-moved_host() {
+# The host and a person on it first call from 127.0.0.2, through a relay. The function $1 then runs a host with its name at 127.0.0.1.
+lock_after() {
     first
     local relay="127.0.0.1:$((PORT + 6))"
     python3 -B "$(dirname "$0")/relay.py" $((PORT + 6)) $((PORT + 3)) 127.0.0.2 >relay.log 2>&1 & PID[relay]=$!
@@ -49,13 +49,18 @@ moved_host() {
     run_agent stolen
     eventually chancery-agent healthcheck -socketPath stolen/public/api.sock
     stop stolen; stop relay
-    sed -i "s/$relay/127.0.0.1:$((PORT + 3))/" stolen/agent.toml
-    run_agent stolen
+    "$1" "$relay"
     eventually prints '^stolen +online' at 1 host list 127.0.0.1
 
     prints 'on-the-host from 127.0.0.2' as colleague lock -host stolen -reason test
     lacks on-the-host at 1 signin list
 }
+# shellcheck disable=SC2317 # lock_after calls it.
+move() { sed -i "s/$1/127.0.0.1:$((PORT + 3))/" stolen/agent.toml && run_agent stolen; }
+# shellcheck disable=SC2317 # lock_after calls it.
+replace() { at 1 invite host stolen -replaces | chancery-agent join -dir successor && run_agent successor; }
+moved_host() { lock_after move; }
+replaced_host() { lock_after replace; }
 
 # People sign in from 127.0.0.2, through a relay. The agent never has that address, so their sign-ins outlast the lock.
 other_network() {
