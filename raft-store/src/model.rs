@@ -67,5 +67,5 @@ pub use self::shared::{Shareable, Shared};
 pub use self::svid_values::{Allowance, SvidValues};
 pub use self::swarm::{Revocation, Share, Swarm, SwarmQuota, SwarmUsers};
 pub use self::text::Text;
-pub use self::theft::FormerAddress;
+pub use self::theft::{FormerAddress, TheftReport};
 pub use self::time::{ClusterTime, Jump, NodeTime, RunningTime, SettledTime, Timeline};

@@ -8,7 +8,7 @@ use chancery_raft_store::command::{
 use chancery_raft_store::model::{
     Agent, Child, Cluster, Creator, Department, DownstreamMember, FormerAddress, FormerEntry,
     HostGroup, Invitation, JoinToken, Lock, Member, NameClaim, NodeToken, OwedRotation,
-    PendingSvid, Person, RetiredCluster, Rotations, Selector, SignIn,
+    PendingSvid, Person, RetiredCluster, Rotations, Selector, SignIn, TheftReport,
 };
 
 use crate::samples::{Sample, message};
@@ -134,6 +134,16 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
                 former_addresses: vec![FormerAddress {
                     node_id: 1,
                     api_address: "a:1".into(),
+                }],
+                ..Rotations::default()
+            }),
+        ),
+        (
+            "record-rotations-with-reports",
+            message(Rotations {
+                reports: vec![TheftReport {
+                    node_id: 1,
+                    by: vec![2],
                 }],
                 ..Rotations::default()
             }),

@@ -71,6 +71,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
     let rotations = Rotations {
         stolen_nodes: Vec::new(),
         former_addresses: Vec::new(),
+        reports: Vec::new(),
         last: Some(Rotation {
             sequence: 1,
             reason: 2,

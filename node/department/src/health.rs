@@ -71,7 +71,7 @@ pub fn own(
         invited_people: invited_people(directory, now),
         shut_out_node_ids: match directory.rotations().is_theft_unresolved() {
             true => Vec::new(),
-            false => directory.rotations().stolen_nodes.clone(),
+            false => directory.rotations().reported_by_parent(),
         },
         bundle_sync_seconds,
         locks_digest: locks::digest_of(&locks::recorded(directory)),

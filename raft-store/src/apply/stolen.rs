@@ -55,10 +55,11 @@ pub(super) fn note_move(txn: &mut Txn<'_>, member: &Member) -> Result<(), StoreE
     Ok(())
 }
 
-/// A repeat only confirms members.
+/// A repeat by the same caller only confirms members.
 pub(super) fn remove_member(txn: &mut Txn<'_>, command: &RemoveStolenMember) -> Ruling {
     let mut all = txn.rotations()?;
-    if all.stolen_nodes.contains(&command.node_id) {
+    let (called, reporter) = (txn.admin_socket_of, command.rotation.actor.as_ref());
+    if all.is_reported_by(command.node_id, called, reporter) {
         if all.owed.is_some() {
             owe(&mut all, &command.rotation);
             txn.put_rotations(&all);
@@ -79,16 +80,10 @@ pub(super) fn remove_member(txn: &mut Txn<'_>, command: &RemoveStolenMember) -> 
             return Ok(Err(refusal));
         }
     }
-    let caller = command
-        .rotation
-        .actor
-        .as_ref()
-        .and_then(|actor| actor.principal.as_ref());
+    let caller = reporter.and_then(|actor| actor.principal.as_ref());
     end_access(txn, caller.map_or(&[], |caller| &caller.sign_in))?;
     let mut all = txn.rotations()?;
-    all.stolen_nodes.push(command.node_id);
-    all.stolen_nodes
-        .drain(..all.stolen_nodes.len().saturating_sub(Rotations::STOLEN_MAX));
+    all.add_report(command.node_id, called, reporter);
     if !command.secret_sha256.is_empty() {
         add_missing(
             &mut all.stolen_secrets,

@@ -4,6 +4,7 @@ use prost::{Enumeration, Message};
 
 use super::{
     Authority, AuthorityKind, AuthorityStatus, BundleAuthority, Cluster, FormerAddress, Member,
+    TheftReport,
 };
 use crate::command::{Actor, AuthorityName, BeginRotation};
 
@@ -28,6 +29,9 @@ pub struct Rotations {
     /// Where servers were before they moved or left, the oldest first. Any of them may turn out to be stolen.
     #[prost(message, repeated, tag = "6")]
     pub former_addresses: Vec<FormerAddress>,
+    /// One for each of `stolen_nodes`.
+    #[prost(message, repeated, tag = "7")]
+    pub reports: Vec<TheftReport>,
 }
 
 /// A rotation that waits until stolen servers can no longer get its keys. The leader begins it then.

@@ -32,7 +32,61 @@ impl FormerAddress {
     }
 }
 
+/// Who has last reported a member as stolen.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct TheftReport {
+    /// The stolen member.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The member whose admin socket was called, the row key of a sign-in, or any other [`Actor::id`].
+    #[prost(bytes = "vec", tag = "2")]
+    pub by: Vec<u8>,
+}
+
+impl TheftReport {
+    /// The [`Actor::id`] of what the parent cluster has asked for.
+    pub const PARENT: &str = "parent";
+
+    fn new(node_id: u64, called: u64, caller: Option<&Actor>) -> Self {
+        let by = match caller {
+            Some(root) if root.is_local() => format!("node {called}").into_bytes(),
+            Some(other) if sign_in_of(other).is_empty() => other.id.clone().into_bytes(),
+            Some(person) => sign_in_of(person).to_vec(),
+            None => Vec::new(),
+        };
+        Self { node_id, by }
+    }
+
+    fn is_by_parent(&self) -> bool {
+        self.by == Self::PARENT.as_bytes()
+    }
+}
+
 impl Rotations {
+    /// Whether this caller of the member `called`, or the parent cluster, has already reported that member as stolen.
+    /// Anybody else's report does not count: a thief who reports first keeps a sign-in, and confirms any server.
+    pub fn is_reported_by(&self, node_id: u64, called: u64, caller: Option<&Actor>) -> bool {
+        let own = TheftReport::new(node_id, called, caller);
+        let mut known = self.reports.iter().filter(|one| one.node_id == node_id);
+        known.any(|one| *one == own || one.is_by_parent())
+    }
+
+    /// The members that the parent cluster has reported as stolen.
+    pub fn reported_by_parent(&self) -> Vec<u64> {
+        let reports = self.reports.iter().filter(|one| one.is_by_parent());
+        reports.map(|one| one.node_id).collect()
+    }
+
+    /// Makes it the last of the stolen members.
+    pub(crate) fn add_report(&mut self, node_id: u64, called: u64, caller: Option<&Actor>) {
+        let stolen = &mut self.stolen_nodes;
+        stolen.retain(|id| *id != node_id);
+        stolen.drain(..stolen.len().saturating_sub(Self::STOLEN_MAX - 1));
+        self.reports.retain(|one| stolen.contains(&one.node_id));
+        stolen.push(node_id);
+        self.reports.push(TheftReport::new(node_id, called, caller));
+    }
+
     pub(crate) fn add_former_address(&mut self, former: FormerAddress) {
         let all = &mut self.former_addresses;
         if former.api_address.is_empty() || all.contains(&former) {
@@ -160,6 +214,24 @@ fn breach(rule: Rule, held_back: &[u64], confirmed: &[u64]) -> Breach {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn add_report_is_bounded_and_has_each_member_once() {
+        let (mut all, parent) = (Rotations::default(), Actor::internal(TheftReport::PARENT));
+        for node_id in 1..=100 {
+            all.add_report(node_id, 0, None);
+        }
+        all.add_report(90, 0, Some(&parent));
+        assert_eq!(all.stolen_nodes.len(), Rotations::STOLEN_MAX);
+        assert!(
+            all.reports
+                .iter()
+                .map(|one| &one.node_id)
+                .eq(&all.stolen_nodes)
+        );
+        assert_eq!(all.stolen_nodes.last(), Some(&90));
+        assert_eq!(all.reported_by_parent(), [90]);
+    }
 
     #[test]
     fn add_former_address_is_bounded_and_keeps_the_first_ones_of_a_stolen_server() {

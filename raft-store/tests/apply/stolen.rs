@@ -6,7 +6,7 @@ use chancery_raft_store::command::{
     RemoveStolenMember, RequestId, Rule, SetHostGroup,
 };
 use chancery_raft_store::model::{
-    AuthorityKind, ConfirmedServer, Member, RotationReason, Rotations,
+    AuthorityKind, ConfirmedServer, Member, RotationReason, Rotations, TheftReport,
 };
 
 use super::*;
@@ -124,6 +124,34 @@ fn held_back_server_is_confirmed_only_by_root_on_a_confirmed_one() {
         assert_eq!(breach(&mut world, 2, caller("uid:0"), confirm), None);
         assert_eq!(breach(&mut world, 4, caller("uid:0"), other_change()), None);
     }
+}
+
+#[test]
+fn lock_by_another_caller_is_no_repeat_unless_the_parent_has_locked() {
+    let mut world = after_lock(&[1, 2, 4]);
+    let mut owes_rotation = |node: u64, actor: Actor| {
+        if let Some(owed) = state(&world).0.owed {
+            world.ok(Command::BeginRotation(owed.begin));
+        }
+        let begin = BeginRotation {
+            actor: Some(actor.clone()),
+            ..rotation(&world, &[1, 2, 4])
+        };
+        // These sign-ins have no role, so the proposal leaves them out.
+        let actor = Actor {
+            principal: None,
+            ..actor
+        };
+        assert_eq!(breach(&mut world, node, actor, lock(3, begin)), None);
+        state(&world).0.owed.is_some()
+    };
+    assert!(!owes_rotation(2, signed_in(1)));
+    assert!(owes_rotation(4, caller("uid:0")));
+    assert!(owes_rotation(1, caller("uid:0")));
+    assert!(!owes_rotation(1, caller("uid:1000")));
+    assert!(owes_rotation(1, Actor::internal(TheftReport::PARENT)));
+    assert!(!owes_rotation(2, caller("uid:0")));
+    assert_eq!(state(&world).0.stolen_nodes, [3]);
 }
 
 #[test]

@@ -13,6 +13,16 @@ fn held_back_server_is_not_confirmed_by_the_thiefs_rights() -> anyhow::Result<()
 }
 
 #[test]
+fn lock_server_starts_again_after_a_lock_by_the_thief() -> anyhow::Result<()> {
+    run("stolen_servers.sh", "thief_locks_first")
+}
+
+#[test]
+fn parent_believes_no_invitation_or_lock_in_a_robbed_department() -> anyhow::Result<()> {
+    run("stolen_servers.sh", "thief_in_department")
+}
+
+#[test]
 fn parent_confirms_a_server_while_its_department_waits_for_the_pin() -> anyhow::Result<()> {
     run("stolen_servers.sh", "department")
 }

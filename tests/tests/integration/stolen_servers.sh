@@ -80,11 +80,57 @@ held_back() {
     refuses 'may not confirm' as mallory cluster remove 1
     refuses 'may not confirm' as mallory invite server
     as mallory entry create -parentID "$S/host" -spiffeID "$S/web" -selector unix:uid:0
-    refuses '-confirmServer 4' at 1 lock -server 3 -reason test
+    refuses '-confirmServer 4' as alice lock -server 3 -reason test
 
     as alice lock -server 3 -reason test -confirmServer 4 -force -wait 1s
     at 4 invite admin later >/dev/null
     eventually verifies 4 after
+}
+
+# On the stolen machine $2, the thief makes Eve an administrator. She invites the machine $3 through the honest machine $1.
+plant_server() {
+    at "$1" invite server | set_up "$2" join
+    start "$2"
+    at "$2" invite admin eve -all | as eve login -invitation
+    as eve invite server -server "$(api "$1")" | set_up "$3" join
+    start "$3"
+    eventually has_voters "$1"
+}
+is_trusted() { openssl verify -CAfile <(at 1 bundle show) -untrusted svid/svid.pem svid/svid.pem; }
+
+# Eve locks the stolen server before its owner does, and confirms her own.
+thief_locks_first() {
+    first
+    plant_server 1 2 3
+    eventually as eve lock -server 2 -server "$(api 1)" -reason test -confirmServer 3 -force -wait 1s
+    eventually verifies 3 forged
+
+    refuses '-confirmServer 3' at 1 lock -server 2 -reason test
+    grep -q 'may have been the thief' out
+    eventually refuses 'has ended' as eve whoami
+    eventually refuses 'changes nothing' at 3 invite admin mallory
+    eventually at 1 lock -server 3 -reason test -force -wait 1s
+    fails is_trusted
+}
+
+# The same in a department, where machine N is node N - 1.
+thief_in_department() {
+    first
+    at 1 invite department shop -sharedTrustDomain | set_up 2 join
+    start 2
+    plant_server 2 3 4
+    # Only a report of the department gives the parent this address.
+    eventually prints "may have added.*node 3 at $(api 4)" at 1 lock -server shop/2 -reason test -dryRun
+    refuses 'parent cluster still trusts' as eve lock -server 2 -server "$(api 2)" -reason test -confirmServer 3
+    eventually lacks '^2 ' at 2 cluster members
+    eventually verifies 4 shop/forged
+
+    refuses 'may have added.*node 3' at 1 lock -server shop/2 -reason test
+    eventually refuses 'has ended' as eve whoami
+    eventually refuses 'changes nothing' at 4 invite admin mallory
+    eventually at 1 lock -server shop/3 -reason test -force -wait 1s
+    fails is_trusted
+    eventually verifies 2 shop/after
 }
 
 # Both other servers of a department have joined through the stolen one. They share an HSM, so the rotation has not begun

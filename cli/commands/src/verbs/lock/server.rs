@@ -91,8 +91,7 @@ pub(super) async fn run(
     if done.cluster_id.is_empty() {
         return Ok(());
     }
-    let wait = wait.saturating_add(FORCED_TIME * u32::from(is_forced));
-    wait_for_own_cluster(session, &done, wait).await
+    wait_for_own_cluster(session, &done, wait, is_forced).await
 }
 
 /// The hosts of a downstream cluster trust its keys until its own rotation has revoked them.
@@ -100,7 +99,9 @@ async fn wait_for_own_cluster(
     session: &mut Session<'_, '_>,
     stolen: &api::LockServerResponse,
     wait: Duration,
+    is_forced: bool,
 ) -> Result<(), CliError> {
+    let wait = wait.saturating_add(FORCED_TIME * u32::from(is_forced));
     let mut client = ClusterClient::new(session.channel().await?);
     let unfinished = [AUTHORITY_COMPROMISED.name, KEY_REVOKED_UPSTREAM.name];
     let has_finished = |report: &ClusterReport| {
@@ -122,8 +123,16 @@ async fn wait_for_own_cluster(
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    super::fail_for(&["The server's own cluster still trusts the stolen keys, and so do its hosts. Its rotation continues by itself, and \
-        `chancery status` there shows what it waits for. To end it now, repeat this command with -force".to_owned()])
+    let remedy = match is_forced {
+        true => {
+            "If that cluster was restored or recovered since, it ignores this lock: run `chancery rotate -compromised` there, and then here"
+        }
+        false => "To end it now, repeat this command with -force",
+    };
+    super::fail_for(&[format!(
+        "The server's own cluster still trusts the stolen keys, and so do its hosts. `chancery status` there shows what its \
+         rotation waits for. {remedy}"
+    )])
 }
 
 fn describe(suspect: &api::Suspect) -> String {

@@ -1,6 +1,5 @@
 //! A stolen server of a downstream cluster.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chancery_api::chancery::cluster::v1::ReportedMember;
@@ -14,7 +13,7 @@ use chancery_raft_store::model::{Agent, DownstreamMember};
 use chancery_raft_store::{Command, Directory};
 use tonic::Status;
 
-use super::{ASK_ADMINISTRATOR, Incident, joined_through};
+use super::{ASK_ADMINISTRATOR, Incident};
 
 impl Incident<'_> {
     /// Returns whether a rotation is owed.
@@ -111,12 +110,15 @@ impl Incident<'_> {
             .any(|other| !open.contains(&host_name(&directory, &Sight::default(), &other.path)))
         {
             let remedy = match isolated.as_ref() {
-                _ if !open.is_empty() => "Confirm one of its other servers".to_owned(),
+                _ if !open.is_empty() => {
+                    "Confirm those of its other servers that are yours, and lock the rest"
+                        .to_owned()
+                }
                 Some(department) => format!(
                     "Run `chancery department retire {} -force`, because the thief has its root",
                     department.name
                 ),
-                None => "Restore it on a new machine, and run `chancery rotate -compromised` there"
+                None => "Restore it on a new machine, and run `chancery rotate -compromised` there, and then here"
                     .to_owned(),
             };
             self.response.failures.push(format!(
@@ -183,8 +185,8 @@ None => "server not found; name a node ID of `chancery member list`, or DEPARTME
     Ok((Arc::clone(agent), entry.spiffe_path.to_string()))
 }
 
-/// The other servers with this path that have joined through the stolen one, or that its cluster does not list as
-/// members, each with the path of its agent.
+/// The other servers with this path, each with the path of its agent, except founders that this cluster has enrolled.
+/// A thief with rights in their cluster can have any of its members invite a server and vouch for it.
 fn suspects(
     directory: &Directory,
     stolen: &Agent,
@@ -202,31 +204,15 @@ fn suspects(
             .into_iter()
             .find(|one| one.id == member.node_id.to_string())
     };
-    let with_node = |member: &DownstreamMember, node_id: u64| {
-        let wanted = DownstreamMember {
-            node_id,
-            ..member.clone()
-        };
-        servers
-            .iter()
-            .filter(move |other| other.member.as_ref().is_some_and(|own| own.is(&wanted)))
+    let is_unique = |member: &DownstreamMember| {
+        let all = servers.iter().filter_map(|other| other.member.as_deref());
+        all.filter(|other| other.is(member)).count() == 1
     };
-    let mut links = Vec::new();
-    for (agent, member) in servers
-        .iter()
-        .filter_map(|agent| Some((agent, agent.member.as_deref()?)))
-    {
-        links.push((agent.path.as_str(), member.vouched_by.as_str()));
-        let inviters = with_node(member, reported(member).map_or(0, |one| one.joined_through));
-        links.extend(inviters.map(|inviter| (agent.path.as_str(), inviter.path.as_str())));
-    }
-    let through: BTreeSet<_> = joined_through(stolen.path.as_str(), &links);
     let is_suspect = |agent: &Agent| match agent.member.as_deref() {
         known if is_repeat => known.is_some_and(|member| member.is_unconfirmed),
         Some(member) => {
-            through.contains(agent.path.as_str())
-                || reported(member).is_none()
-                || with_node(member, member.node_id).count() > 1
+            let is_founder = reported(member).is_some_and(|one| one.joined_through == 0);
+            !(is_founder && member.vouched_by.is_empty() && is_unique(member))
         }
         // SPIRE's servers report no node.
         None => agent.return_within.is_some(),

@@ -10,7 +10,7 @@ use chancery_common_services::status;
 use chancery_department::sight::Sight;
 use chancery_raft_store::command::{BeginRotation, RemoveStolenMember};
 use chancery_raft_store::model::{
-    AuthorityStatus, ConfirmedServer, Member, Rotations, RunningTime,
+    AuthorityStatus, ConfirmedServer, Member, Rotations, TheftReport,
 };
 use chancery_raft_store::{Actor, Command, Directory, Refusal};
 use tokio::sync::watch;
@@ -21,8 +21,6 @@ use crate::{Call, HOST_WAIT, LocksService};
 
 const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
-/// The [`Actor::id`] of what the parent cluster has asked for.
-const PARENT: &str = "parent";
 
 impl Incident<'_> {
     /// Returns whether a rotation is owed.
@@ -42,32 +40,32 @@ impl Incident<'_> {
                 "node {node_id} not found; `chancery member list` lists the servers"
             )));
         }
-        let (is_repeat, has_rotation) = {
-            let directory = service.state.local();
-            let rotations = directory.rotations();
-            (
-                rotations.stolen_nodes.contains(&node_id),
-                rotations.is_theft_unresolved(),
-            )
+        let rotations = service.state.local().rotations().clone();
+        let is_known = rotations.stolen_nodes.contains(&node_id);
+        let is_repeat = match self.may_administer {
+            true => rotations.is_reported_by(node_id, me, Some(self.call.actor)),
+            false => is_known,
         };
         if is_repeat {
             self.response
                 .steps
                 .push(format!("Node {node_id} is shut out already."));
-            if !has_rotation {
+            if !rotations.is_theft_unresolved() {
                 return Ok(false);
             }
+        } else if is_known {
+            self.response.steps.push(format!(
+                "Another caller has locked node {node_id} before. That may have been the thief, so this command starts again."
+            ));
         }
         if let Some(address) = address_of(stolen.as_deref()).await {
             self.lock_host_at(address).await;
         }
         // A remote caller may have reached any server, also the thief's.
         let called = if self.call.actor.is_local() { me } else { 0 };
-        let now = service.state.cluster_time().running();
-        let suspects = suspects(&service.state.local(), node_id, called, now);
+        let suspects = suspects(&service.state.local(), node_id, called, is_repeat);
         let unconfirmed = self.suspect(suspects);
         if self.may_administer {
-            let rotations = service.state.local().rotations().clone();
             let is_confirmed = |member: &Member| {
                 let id = member.node_id;
                 id != node_id
@@ -157,14 +155,10 @@ impl Incident<'_> {
     }
 }
 
-/// The members that have joined through the stolen one, or that `rotate -compromised` would ask about. A repeat asks
-/// only about those that nobody has confirmed yet. `called` is the member whose admin socket the caller uses, or 0.
-fn suspects(
-    directory: &Directory,
-    stolen: u64,
-    called: u64,
-    now: RunningTime,
-) -> Vec<api::Suspect> {
+/// The members that have joined through the stolen one, or for which the called one cannot vouch, however long ago they
+/// joined. A repeat asks only about those that nobody has confirmed yet. `called` is the member whose admin socket the
+/// caller uses, or 0.
+fn suspects(directory: &Directory, stolen: u64, called: u64, is_repeat: bool) -> Vec<api::Suspect> {
     let links = Vec::from_iter(
         directory
             .members()
@@ -172,11 +166,11 @@ fn suspects(
     );
     let through = joined_through(stolen, &links);
     let rotations = directory.rotations();
-    let is_repeat = rotations.stolen_nodes.contains(&stolen);
     let is_suspect = |member: &Member| {
         let id = member.node_id;
         // Earlier confirmations may be the thief's.
-        let is_in_doubt = through.contains(&id) || member.needs_confirmation(called, now);
+        let is_in_doubt = through.contains(&id)
+            || member.arrived_ms.is_some() && !member.is_vouched_for_by(called);
         ![stolen, called].contains(&id)
             && !rotations.stolen_nodes.contains(&id)
             && (rotations.holds_back(member) || !is_repeat && is_in_doubt)
@@ -247,7 +241,8 @@ async fn obey(service: &LocksService, verdicts: &[ServerVerdict]) -> Result<(), 
         )
     };
     let confirmed = &ids(|one| one.is_confirmed) - &ids(|one| !one.is_confirmed);
-    let (actor, asked) = (Actor::internal(PARENT), api::LockServerRequest::default());
+    let actor = Actor::internal(TheftReport::PARENT);
+    let asked = api::LockServerRequest::default();
     let rotation = service.rotation(&actor, None, |member| confirmed.contains(&member.node_id));
     for node_id in ids(|one| one.is_stolen) {
         if !is_to_be_shut_out(&service.state.local(), node_id) {
@@ -336,11 +331,14 @@ fn owed_confirmation(
     }))
 }
 
-/// A node that has left already still has the keys. Once the list of stolen nodes is full, it may have dropped this one.
+/// A node that has left already still has the keys, and a lock in this cluster may be the thief's. Once the list of
+/// stolen nodes is full, it may have dropped this one.
 fn is_to_be_shut_out(directory: &Directory, node_id: u64) -> bool {
-    let known = &directory.rotations().stolen_nodes;
+    let rotations = directory.rotations();
+    let known = &rotations.stolen_nodes;
     let was_member = (1..=directory.cluster().last_node_id).contains(&node_id);
-    !known.contains(&node_id)
+    !rotations.reported_by_parent().contains(&node_id)
         && (directory.member(node_id).is_some()
+            || known.contains(&node_id)
             || was_member && known.len() < Rotations::STOLEN_MAX)
 }
