@@ -45,6 +45,8 @@ fn run(cluster: &Cluster, scenario: &str, flags: &[&str]) -> anyhow::Result<Comm
     let file = cluster.dir().join("cluster.json");
     let mut command = load(&["run", "--scenario", scenario, "--cluster"])?;
     command.arg(file);
+    // A dead node refuses at once, so the client can wait for a slow one. Retries would only make it slower.
+    command.args(["--set", "patience=9s"]);
     SMALL.iter().for_each(|change| {
         command.args(["--set", change]);
     });
@@ -166,16 +168,9 @@ async fn load_with_retry_after_node_death_completes_writes() -> anyhow::Result<(
     for scenario in ["attest", "register"] {
         let cluster = Cluster::start(&Options::default())?;
         let death = ["--exec", "100ms: kill -9 $FOLLOWER_PID"];
-        // A dead node refuses at once, so the client can wait for a slow one.
-        let patience = ["--set", "patience=9s"];
         let settings = ["--set", "retry=true", "--set", "rate=100"];
         // Without retries a third of the operations would fail; the test allows a twentieth.
-        let output = run(
-            &cluster,
-            scenario,
-            &[&death[..], &settings, &patience].concat(),
-        )?
-        .output()?;
+        let output = run(&cluster, scenario, &[&death[..], &settings].concat())?.output()?;
         check_output(&output, 0, &format!("{scenario}: ")).with_context(|| cluster.logs())?;
     }
     Ok(())
