@@ -1,21 +1,28 @@
 //! An agent's stream of changes from one node.
 //!
 //! While the stream is open, the agent's calls use its node and its connection. The node sends
-//! heartbeats, which make HTTP/2 pings unnecessary. If they stop, or the node is too old to send any,
-//! the pings of the connection find out within 8 s whether the node hangs.
+//! heartbeats. If they stop, the agent looks for another node.
 
+mod silence;
+
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{SubscribeRequest, Update};
 use chancery_base::backoff::Backoff;
 use chancery_base::environment;
+use futures::future::BoxFuture;
+use http_body_util::BodyExt as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
+use tower::util::MapResponse;
 
 use crate::servers::{Address, Servers, is_from_server};
 
@@ -44,9 +51,15 @@ pub struct WatchStream<'a> {
     choices: usize,
     /// From then on, the stream ends if the agent should choose again.
     detour_ends: Instant,
+    /// Resolves if this node is silent and another one answers. `next_address` is that one.
+    replacement: BoxFuture<'a, Address>,
+    next_address: Option<Address>,
 }
 
 struct OpenCall {
+    channel: Channel,
+    /// Changes whenever bytes arrive, because a large message can take long. True after the first heartbeat.
+    heard: watch::Sender<bool>,
     requests: mpsc::Sender<SubscribeRequest>,
     updates: Streaming<Update>,
     metadata: MetadataMap,
@@ -66,6 +79,13 @@ impl<'a> WatchStream<'a> {
         let opened = servers.open(|channel| subscribe(channel, first.clone()));
         let (call, address) = opened.await.inspect_err(|_| servers.set_watched(None))?;
         servers.set_watched(Some(address.clone()));
+        let replacement = silence::replacement(
+            servers,
+            address.clone(),
+            call.channel.clone(),
+            call.heard.subscribe(),
+            silence::get_region,
+        );
         Ok(Self {
             servers,
             address,
@@ -76,6 +96,8 @@ impl<'a> WatchStream<'a> {
             choices: servers.choices(),
             // The hosts of a region have all left it at the same time.
             detour_ends: Instant::now() + DETOUR_MAX.mul_f64(0.5 + environment::fraction() / 2.0),
+            replacement: Box::pin(replacement),
+            next_address: None,
         })
     }
 
@@ -98,7 +120,7 @@ impl<'a> WatchStream<'a> {
     /// Nothing is lost if the future is dropped.
     ///
     /// # Errors
-    /// The node has ended the stream with an error, or the connection has failed.
+    /// The node has ended the stream with an error, or is silent, or the connection has failed.
     pub async fn next(&mut self) -> Result<Option<Update>, Status> {
         if let Some(first) = self.call.first.take() {
             return Ok(Some(first));
@@ -106,9 +128,17 @@ impl<'a> WatchStream<'a> {
         loop {
             let identity = self.identity;
             let message = tokio::select! {
-                message = self.call.updates.message() => message,
+                biased;
                 // Streams of the old identity are refused soon.
                 _ = self.identities.wait_for(|current| *current != identity) => return Ok(None),
+                message = self.call.updates.message() => message,
+                other = &mut self.replacement => {
+                    self.next_address = Some(other);
+                    self.replacement = Box::pin(std::future::pending());
+                    let mut status = Status::unavailable(format!("the server at {} is silent", self.address));
+                    status.set_source(Arc::new(io::Error::from(io::ErrorKind::TimedOut)));
+                    return Err(status);
+                }
             };
             let message = message.inspect_err(|status| {
                 if !is_from_server(status) {
@@ -123,6 +153,7 @@ impl<'a> WatchStream<'a> {
             let Some(heartbeat) = update.heartbeat else {
                 return Ok(Some(update));
             };
+            self.call.heard.send_replace(true);
             self.servers
                 .note_heartbeat(&self.address, heartbeat.impaired);
             if heartbeat.wants_reply {
@@ -153,7 +184,7 @@ impl Drop for WatchStream<'_> {
     fn drop(&mut self) {
         // With a new identity, calls already use the node that was chosen for the next stream.
         if !self.has_old_identity() {
-            self.servers.set_watched(None);
+            self.servers.set_watched(self.next_address.take());
         }
     }
 }
@@ -186,14 +217,29 @@ async fn subscribe(channel: Channel, first: SubscribeRequest) -> Result<OpenCall
     let (requests, outgoing) = mpsc::channel(1);
     let ended = || Status::unavailable("the stream ended at once");
     requests.send(first).await.map_err(|_| ended())?;
-    let mut client = WatchClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let heard = watch::Sender::new(false);
+    let listener = heard.clone();
+    let service = MapResponse::new(channel.clone(), move |response| listen(response, listener));
+    let mut client = WatchClient::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let response = client.subscribe(ReceiverStream::new(outgoing)).await?;
     let (metadata, mut updates, _) = response.into_parts();
     let first = updates.message().await?.ok_or_else(ended)?;
     Ok(OpenCall {
+        channel,
+        heard,
         requests,
         updates,
         metadata,
         first: Some(first),
+    })
+}
+
+/// Changes `heard` for each frame of the response.
+fn listen(response: http::Response<Body>, heard: watch::Sender<bool>) -> http::Response<Body> {
+    response.map(|body| {
+        Body::new(body.map_frame(move |frame| {
+            heard.send_modify(|_| {});
+            frame
+        }))
     })
 }

@@ -108,7 +108,7 @@ impl Host {
         let addresses = shared.target.nodes.iter();
         let addresses = addresses.map(|node| node.address.to_string()).collect();
         let servers = Servers::new(addresses, Some(identity.trust.clone()), Proxy::default());
-        let mut servers = servers.map_err(unusable)?;
+        let mut servers = servers.map_err(unusable)?.with_late_pings();
         if let Some(source) = source {
             servers = servers.with_source(source);
         }

@@ -19,12 +19,14 @@ use super::{Address, CALL, Shared};
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit doubles after so many connections without a success.
 const ATTEMPTS_PER_DOUBLING: u32 = 3;
-/// Interval of HTTP/2 pings while a node is silent and calls are open. SPIRE's servers close a
-/// connection at the fourth ping, and no call lasts longer. With the timeout, an agent leaves a node that
-/// hangs within 8 s, so that changes still reach its workloads within 10 s. The heartbeats of a
-/// watched node come more often, so that no pings are sent while it is healthy.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A client leaves a node that has been silent for this long, so that changes still reach workloads within 10 s.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(8);
+/// The interval and the timeout of HTTP/2 pings, which are sent while a node is silent and calls are open. Together
+/// they are [`SILENCE_MAX`]. SPIRE's servers close a connection at the fourth ping, and no call lasts longer.
+const PINGS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(3));
+/// The same after [`Servers::with_late_pings`](super::Servers::with_late_pings). A call still has time for a new
+/// connection within [`CALL`].
+const LATE_PINGS: (Duration, Duration) = (SILENCE_MAX, Duration::from_secs(5));
 
 /// The TLS configuration, and the connections that were opened with it.
 pub(super) struct Connections {
@@ -113,7 +115,7 @@ fn dial(
     shared: &Arc<Shared>,
     purpose: Purpose,
 ) -> Channel {
-    let endpoint = endpoint().connect_timeout(shared.connect_timeout());
+    let endpoint = shared.endpoint().connect_timeout(shared.connect_timeout());
     let (address, shared) = (address.clone(), Arc::clone(shared));
     let config = Arc::clone(config);
     let connector = tower::service_fn(move |_: Uri| {
@@ -145,6 +147,16 @@ impl Shared {
         let factor = 2_u32.saturating_pow(doublings);
         CONNECT_TIMEOUT.saturating_mul(factor).min(CALL)
     }
+
+    fn endpoint(&self) -> Endpoint {
+        let (interval, timeout) = match self.has_late_pings.load(Relaxed) {
+            true => LATE_PINGS,
+            false => PINGS,
+        };
+        Endpoint::from_static("http://server")
+            .http2_keep_alive_interval(interval)
+            .keep_alive_timeout(timeout)
+    }
 }
 
 /// A connection to a server that may be stolen. It reports no conditions, and closes when it is dropped.
@@ -153,6 +165,7 @@ pub(super) fn dial_unchecked(
     config: rustls::ClientConfig,
     shared: &Arc<Shared>,
 ) -> Channel {
+    let endpoint = shared.endpoint().connect_timeout(CONNECT_TIMEOUT);
     let (address, config, shared) = (address.clone(), Arc::new(config), Arc::clone(shared));
     let connector = tower::service_fn(move |_: Uri| {
         let (address, config, shared) = (address.clone(), Arc::clone(&config), Arc::clone(&shared));
@@ -162,14 +175,7 @@ pub(super) fn dial_unchecked(
             Ok::<_, std::io::Error>(TokioIo::new(stream))
         }
     });
-    let endpoint = endpoint().connect_timeout(CONNECT_TIMEOUT);
     endpoint.connect_with_connector_lazy(connector)
-}
-
-fn endpoint() -> Endpoint {
-    Endpoint::from_static("http://server")
-        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
 }
 
 async fn handshake(

@@ -38,6 +38,7 @@ pub use address::Address;
 pub(crate) use call::CALL;
 pub(crate) use call::DEPARTMENT_LIMIT;
 pub use call::{is_from_server, is_of_department, is_temporary, request};
+pub(crate) use dial::SILENCE_MAX;
 
 use crate::proxy::Proxy;
 use crate::tls::{Credential, Trust, client_config, config_with_key};
@@ -87,6 +88,7 @@ struct Shared {
     unknown_root_seen: AtomicBool,
     /// Connections that were begun since the last successful one, or the last heartbeat.
     connect_attempts: AtomicU32,
+    has_late_pings: AtomicBool,
     /// The error with which a node last requested a pause.
     pause_reason: Mutex<String>,
     thefts: Thefts,
@@ -115,6 +117,7 @@ impl Servers {
             called: watch::Sender::new(None),
             unknown_root_seen: AtomicBool::new(false),
             connect_attempts: AtomicU32::new(0),
+            has_late_pings: AtomicBool::new(false),
             pause_reason: Mutex::default(),
             thefts: Thefts::default(),
         });
@@ -137,6 +140,14 @@ impl Servers {
     #[must_use]
     pub fn with_source(self, source: IpAddr) -> Self {
         self.shared.source.get_or_init(|| source);
+        self
+    }
+
+    /// For a client whose streams notice by themselves that a node hangs, as a [`WatchStream`](crate::watch::WatchStream)
+    /// does. It sends no HTTP/2 pings between heartbeats, and keeps a slow connection for longer.
+    #[must_use]
+    pub fn with_late_pings(self) -> Self {
+        self.shared.has_late_pings.store(true, Ordering::Relaxed);
         self
     }
 

@@ -2,8 +2,6 @@
 //!
 //! Waking an idle server costs several times as much as sending a message. Each HTTP/2 ping wakes it, but
 //! the heartbeats of a whole group of streams take one wake-up, and their rare replies arrive together.
-//!
-//! Pings remain the test of a connection: each side sends one if the other has been silent for too long.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,10 +12,10 @@ use chancery_base::lock;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// An agent sends a ping after 5 s of silence.
-const INTERVAL: Duration = Duration::from_millis(4_500);
+/// An agent looks for another node after 8 s of silence.
+const INTERVAL: Duration = Duration::from_millis(6_500);
 /// One in this many heartbeats asks for a reply. This node sends a ping after 30 s of silence.
-const BEATS_PER_REPLY: u64 = 6;
+const BEATS_PER_REPLY: u64 = 4;
 /// Most streams in a group, so that its heartbeats delay calls only by milliseconds.
 const GROUP_MAX: usize = 256;
 
@@ -119,7 +117,7 @@ mod tests {
         for beat in 1..=12_u32 {
             let expected = Heartbeat {
                 impaired: true,
-                wants_reply: beat == 6 || beat == 12,
+                wants_reply: [4, 8, 12].contains(&beat),
             };
             assert_eq!([early.next().await, late.next().await], [expected; 2]);
             assert_eq!(began.elapsed(), INTERVAL * beat);
