@@ -8,7 +8,7 @@ use std::time::Duration;
 use chancery_api::chancery::region::v1::GetRegionRequest;
 use chancery_api::chancery::region::v1::region_client::RegionClient;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -18,6 +18,8 @@ use crate::servers::{Address, SILENCE_MAX, Servers, is_from_server};
 const CHECK_AFTER: Duration = Duration::from_secs(5);
 /// The pause after no other node has answered.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
+/// A healthy node answers on a new connection within this time.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// Resolves to a node that answers, after the one at `address` has become silent. `heard` changes whenever bytes of
 /// the stream arrive, and is true after the first heartbeat. `call` makes a small call.
@@ -31,8 +33,9 @@ pub(super) async fn replacement<F>(
 where
     F: Future<Output = Result<(), Status>>,
 {
+    let mut overloaded_until = Instant::now();
     loop {
-        let has_heartbeats = *heard.borrow_and_update();
+        let (began, has_heartbeats) = (Instant::now(), *heard.borrow_and_update());
         // The calls are boxed, because they are large and rare.
         let is_answered = async {
             sleep(CHECK_AFTER).await;
@@ -54,7 +57,12 @@ where
             biased;
             Ok(()) = heard.changed() => {}
             true = is_answered, if !has_heartbeats => {}
-            other = search => return other,
+            other = search, if overloaded_until <= began => return other,
+        }
+        // All nodes are slow, and a handshake for each late heartbeat would make them slower. So only the
+        // connection's pings limit the wait for the next one.
+        if began.elapsed() > SILENCE_MAX + ANSWER_MAX {
+            overloaded_until = Instant::now() + ANSWER_MAX;
         }
     }
 }
@@ -72,7 +80,7 @@ mod tests {
     use std::net::SocketAddr;
     use std::pin::pin;
 
-    use tokio::time::{Instant, timeout};
+    use tokio::time::timeout;
     use tonic::transport::Endpoint;
 
     use super::*;
@@ -145,6 +153,21 @@ mod tests {
         let almost = SILENCE_MAX.saturating_sub(MOMENT);
         assert!(timeout(almost, &mut other).await.is_err());
         assert_eq!(nodes.calls.get(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn search_is_not_repeated_while_all_nodes_are_slow() {
+        let (nodes, heard) = (Nodes::new(1), watch::Sender::new(true));
+        let mut other = pin!(nodes.replacement(heard.subscribe()));
+        nodes.answer.set(false);
+        let late = SILENCE_MAX + 2 * ANSWER_MAX;
+        for gap in [late, late, late, CHECK_AFTER] {
+            assert!(timeout(gap, &mut other).await.is_err());
+            heard.send_replace(true);
+        }
+        assert_eq!(nodes.calls.get(), 1);
+        nodes.answer.set(true);
+        assert_eq!(timeout(SILENCE_MAX + MOMENT, other).await, Ok(address(0)));
     }
 
     #[tokio::test(start_paused = true)]
