@@ -49,6 +49,8 @@ pub(crate) struct Snapshot {
     pub(crate) is_signing_failing: bool,
     /// The host is locked, so it has no identities.
     pub(crate) is_host_locked: bool,
+    /// The agent has started on a locked host, and no server has sent the bundle yet. So `bundle` has only the roots.
+    pub(crate) lacks_token_keys: bool,
 }
 
 impl Snapshot {
@@ -98,11 +100,6 @@ impl Snapshot {
         !self.is_host_locked && (missing == 0 || missing < self.of_workloads().count())
     }
 
-    /// Whether the agent has started on a locked host, so that it knows only the roots of its bundle.
-    pub(crate) fn lacks_token_keys(&self) -> bool {
-        self.is_host_locked && self.bundle.jwt_authorities.is_empty()
-    }
-
     /// Whether a missing SVID cannot be signed soon, so that workloads should not wait for it.
     pub(crate) fn is_delayed(&self, identity: &Identity) -> bool {
         self.is_signing_failing || identity.is_refused
@@ -120,6 +117,7 @@ impl Snapshot {
         let pairs = self.identities.values().zip(other.identities.values());
         self.is_signing_failing == other.is_signing_failing
             && self.is_host_locked == other.is_host_locked
+            && self.lacks_token_keys == other.lacks_token_keys
             && self.feed_index == other.feed_index
             && self.bundle == other.bundle
             && self.federated == other.federated

@@ -28,6 +28,8 @@ pub(super) struct Registry {
     pub(super) skipped: BTreeMap<String, String>,
     /// The bundle of the agent's trust domain.
     pub(super) bundle: Arc<Bundle>,
+    /// `bundle` has only the stored roots, because no server has sent it.
+    pub(super) lacks_token_keys: bool,
     /// Bundles of other trust domains, by name.
     pub(super) federated: BTreeMap<String, Arc<Bundle>>,
     /// Renewal windows by authority id.
@@ -49,6 +51,7 @@ impl Registry {
             server_time: None,
             skipped: BTreeMap::new(),
             bundle: Arc::new(bundle),
+            lacks_token_keys: true,
             federated: BTreeMap::new(),
             renewals: BTreeMap::new(),
         }
@@ -249,6 +252,7 @@ impl RegistryBuilder {
             skipped: self.skipped.clone(),
             renewals: renewals.map(|(id, w)| (id.clone(), w.clone())).collect(),
             bundle,
+            lacks_token_keys: false,
             federated,
         };
         if let Some(time) = self.server_time {

@@ -499,6 +499,7 @@ impl SvidRenewer {
             federated: registry.federated.clone(),
             is_signing_failing: self.is_failing,
             is_host_locked: self.agent.is_locked(),
+            lacks_token_keys: registry.lacks_token_keys,
         };
         let last = self.published.borrow().clone();
         let is_new = last.is_none_or(|last| !last.is_equivalent(&next));

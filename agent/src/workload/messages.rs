@@ -157,7 +157,7 @@ impl StreamKind {
         let message = match self {
             // An empty message would make a verifier drop the keys that it has.
             Self::JwtBundles | Self::WitBundles | Self::AllJwtBundles
-                if snapshot.lacks_token_keys() =>
+                if snapshot.lacks_token_keys =>
             {
                 return Ok(None);
             }
@@ -283,4 +283,30 @@ pub(super) fn workload_bundles<'a>(
     identities: &[&Identity],
 ) -> impl Iterator<Item = &'a Bundle> + use<'a> {
     std::iter::once(&*snapshot.bundle).chain(snapshot.federated_with(identities))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::testing::Host;
+
+    #[test]
+    fn message_with_token_keys_waits_for_the_bundle_even_after_an_unlock() {
+        let mut snapshot = Snapshot::clone(&Host::default().snapshot());
+        std::sync::Arc::make_mut(&mut snapshot.bundle).jwt_authorities = Vec::new();
+        // A cluster that signs no tokens sends a bundle without keys too.
+        for lacks_token_keys in [true, false] {
+            snapshot.lacks_token_keys = lacks_token_keys;
+            let is_sent =
+                |kind: StreamKind| matches!(kind.message(&snapshot, &[], true), Ok(Some(_)));
+            assert!(is_sent(StreamKind::X509Bundles));
+            for kind in [
+                StreamKind::JwtBundles,
+                StreamKind::WitBundles,
+                StreamKind::AllJwtBundles,
+            ] {
+                assert_eq!(is_sent(kind), !lacks_token_keys);
+            }
+        }
+    }
 }

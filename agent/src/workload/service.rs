@@ -160,9 +160,9 @@ impl WorkloadApi {
             return Err(Status::invalid_argument("svid must be specified"));
         }
         let index = self.0.index()?;
-        if index.snapshot.lacks_token_keys() {
+        if index.snapshot.lacks_token_keys {
             return Err(Status::unavailable(
-                "this host is locked, so the agent has no keys to validate tokens; try again after `chancery unlock -host`",
+                "this host was locked when the agent started, so it has no keys to validate tokens; try again after `chancery unlock -host`",
             ));
         }
         // Workloads without an identity may validate tokens of the agent's trust domain.

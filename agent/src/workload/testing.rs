@@ -185,6 +185,7 @@ impl Default for Host {
                 federated: BTreeMap::new(),
                 is_signing_failing: false,
                 is_host_locked: false,
+                lacks_token_keys: false,
             },
             created_at: 1,
             svids: 0,

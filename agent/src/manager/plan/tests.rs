@@ -37,6 +37,7 @@ fn registry(ids: &[&str]) -> Registry {
         skipped: BTreeMap::new(),
         entries: ids.iter().map(|id| ((*id).into(), entry(id, 1))).collect(),
         bundle: Arc::new(Bundle::new(trust_domain)),
+        lacks_token_keys: false,
         federated: BTreeMap::new(),
         renewals: BTreeMap::new(),
     }
