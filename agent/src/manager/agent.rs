@@ -158,6 +158,7 @@ impl Agent {
         let servers = Servers::new(config.servers.clone(), Some(no_roots), Proxy::of_process()?)?;
         servers.set_cluster(store.cluster());
         servers.avoid_stolen_servers(store.members());
+        servers.load_stolen_servers(&store);
         let used = Arc::new(Used::load(dir));
         let started_at = environment::now();
         let restart_cache = RestartCache::open(&config);

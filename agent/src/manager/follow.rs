@@ -191,7 +191,10 @@ impl RegistryFollower {
                 // The first update comes before the first report.
                 biased;
                 update = stream.next() => match update {
-                    Ok(Some(update)) => self.apply(&mut builder, update)?,
+                    Ok(Some(update)) => {
+                        servers.learn_stolen_servers(&update, stream.address(), &self.agent.store);
+                        self.apply(&mut builder, update)?;
+                    }
                     Ok(None) => return Ok(()),
                     Err(status) => {
                         if is_from_server(&status) && self.agent.is_reattestable() {

@@ -5,7 +5,8 @@
 //! so that a crash leaves either the old or the new state.
 //!
 //! More files can exist: a state that the cluster has refused, the key of an attestation with a join token
-//! that has not finished, the lasting key, the cluster's ID, and the ID of the machine.
+//! that has not finished, the lasting key, the cluster's ID, the addresses of its stolen servers, and the ID of
+//! the machine.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -32,6 +33,8 @@ const REFUSED_NAME: &str = "agent.refused.json";
 const TOKEN_KEY_NAME: &str = "agent.token-key";
 /// A file of its own, because older agents refuse a state with unknown fields.
 const CLUSTER_NAME: &str = "agent.cluster.json";
+/// Exists only if the cluster has named stolen servers.
+pub(crate) const STOLEN_NAME: &str = "agent.stolen.json";
 /// Contains the SHA-256 of an agent's ID, followed by a key as PKCS#8 DER.
 const LASTING_KEY_NAME: &str = "agent.lasting-key";
 /// Contains the digest of the ID of the machine that the state belongs to.
@@ -190,6 +193,22 @@ impl Store {
         let json = serde_json::json!(cluster).to_string();
         if let Err(error) = self.beside(CLUSTER_NAME).replace(json.as_bytes()) {
             tracing::warn!(%error, "cannot save {CLUSTER_NAME}; the next start tries again");
+        }
+    }
+
+    /// The JSON of [`Self::save_stolen`].
+    pub(crate) fn stolen(&self) -> Option<Zeroizing<Vec<u8>>> {
+        self.read_beside(STOLEN_NAME)
+    }
+
+    /// Saves what the cluster has said about stolen servers. `None` deletes the file.
+    pub(crate) fn save_stolen(&self, json: Option<String>) {
+        let saved = match json {
+            Some(json) => self.write_beside(STOLEN_NAME, json.as_bytes()),
+            None => self.beside(STOLEN_NAME).forget(),
+        };
+        if let Err(error) = saved {
+            tracing::warn!(%error, "cannot save the addresses of stolen servers; repair the disk, and restart this program while a server answers");
         }
     }
 

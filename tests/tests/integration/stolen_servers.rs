@@ -8,6 +8,11 @@ fn host_that_missed_the_lock_never_uses_the_stolen_server() -> anyhow::Result<()
 }
 
 #[test]
+fn host_that_saw_the_lock_refuses_the_stolen_server_without_a_real_one() -> anyhow::Result<()> {
+    run("stolen_servers.sh", "saw_lock")
+}
+
+#[test]
 fn held_back_server_is_not_confirmed_by_the_thiefs_rights() -> anyhow::Result<()> {
     run("stolen_servers.sh", "held_back")
 }

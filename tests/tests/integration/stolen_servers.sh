@@ -53,6 +53,40 @@ missed_lock() {
 # The command may fail afterwards, because its rotation has not ended.
 locks_in_recovered_cluster() { { at 3 lock -server "$1" -reason test -wait 0s 2>&1 || true; } | grep -E "(Removed node|Node) $1"; }
 
+# The host is online during the lock. Later it reaches only the thief.
+saw_lock() {
+    local stolen=web/chancery-agent.data/agent.stolen.json
+    first
+    two_more
+    host 1 web ''
+    eventually knows web 3
+    # The rotation waits for this SVID, so the host keeps the stolen root.
+    verifies 1 minted
+    stop 3
+    fails at 1 lock -server 3 -reason test -wait 0s
+    eventually grep "$(api 3)" "$stolen"
+    refuses 'still runs with a quorum' chancery cluster recover -config 3/chancery.toml -yes
+    chancery cluster recover -config 3/chancery.toml -yes -stolenCluster "$(grep -oP -- '-stolenCluster \K[0-9a-f-]+' out)"
+    stop web; stop 1; stop 2
+    rm web.log
+    start 3
+    run_agent web
+    eventually refuses_server web 3
+    fails is_signed_for web
+
+    stop 3
+    launch 1
+    start 2
+    is_served_by_real_cluster web
+
+    # A new server gets the address.
+    eventually at 1 lock -server 3 -reason test -force -wait 1s
+    rm -r 3
+    at 1 invite server | set_up 3 join
+    start 3
+    eventually test ! -e "$stolen"
+}
+
 # Node 4 joins through node 3, which is then stolen.
 held_back() {
     first

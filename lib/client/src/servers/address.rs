@@ -33,6 +33,11 @@ impl Address {
             (_, None) => false,
         }
     }
+
+    /// Whether it has this `host:port` as its name or as its socket.
+    pub(super) fn is_at(&self, name: &str) -> bool {
+        self.has_name(name) || self.socket.is_some_and(|socket| name.parse() == Ok(socket))
+    }
 }
 
 impl From<SocketAddr> for Address {

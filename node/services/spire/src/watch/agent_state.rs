@@ -58,6 +58,8 @@ pub(super) struct AgentState {
     federated: Vec<Arc<FederatedBundle>>,
     /// API addresses of the members.
     nodes: Vec<String>,
+    /// API addresses of stolen servers. Each stream begins with them, so the digest leaves them out.
+    stolen: Vec<String>,
     /// Seconds over which all agents replace the SVIDs of a tainted authority.
     renewal_seconds: i64,
     /// Bundle of the cluster's own trust domain; `None` before it has a root.
@@ -110,6 +112,7 @@ impl AgentState {
             feed_index,
             federated,
             nodes: known.cloned().collect(),
+            stolen: directory.stolen_addresses(),
             details: Details::new(directory, &entries),
             entries,
             own: None,
@@ -155,7 +158,15 @@ impl AgentState {
         })
     }
 
-    /// Digest of everything but the index.
+    /// `None` if there is no difference.
+    pub(super) fn stolen_since(&self, before: Option<&Self>) -> Option<api::StolenAddresses> {
+        let is_new = before.is_none_or(|before| before.stolen != self.stolen);
+        is_new.then(|| api::StolenAddresses {
+            addresses: self.stolen.clone(),
+        })
+    }
+
+    /// Digest of everything but the index and the stolen servers.
     pub(super) fn digest(&self) -> Vec<u8> {
         let mut context = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
         let mut field = |bytes: &[u8]| {
@@ -267,6 +278,7 @@ impl AgentState {
                 .then_some(self.duties),
             refused_ids: self.refused_since(before),
             cluster_cas: self.cas_since(before),
+            stolen_addresses: self.stolen_since(before),
             ..self.bundles_since(before, form, now)
         };
         if before.is_none_or(|before| before.nodes != self.nodes) {
@@ -374,6 +386,7 @@ mod tests {
             entries,
             federated: Vec::new(),
             nodes: vec!["a:1".into()],
+            stolen: Vec::new(),
             renewal_seconds: 0,
             own: None,
             duties: Default::default(),
@@ -433,6 +446,20 @@ mod tests {
         assert!(updates(&with(1, 9), Some(&first)).is_empty());
         assert_eq!(sent(&next, Some(&first)).certificates, [[2]]);
         assert_ne!(first.digest(), next.digest());
+    }
+
+    #[test]
+    fn updates_since_has_the_stolen_servers_at_first_and_after_a_change() {
+        let none = state(Vec::new());
+        let one = AgentState {
+            stolen: vec!["b:1".into()],
+            ..state(Vec::new())
+        };
+        let sent = |new: &AgentState, old| updates(new, old).remove(0).stolen_addresses.unwrap();
+        assert!(sent(&none, None).addresses.is_empty());
+        assert_eq!(sent(&one, Some(&none)).addresses, ["b:1"]);
+        assert!(updates(&one, Some(&one)).is_empty());
+        assert!(sent(&none, Some(&one)).addresses.is_empty());
     }
 
     #[test]

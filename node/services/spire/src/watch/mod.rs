@@ -355,6 +355,7 @@ impl Subscription {
                 let update = api::Update {
                     feed_index: now.feed_index,
                     holds: first.holds,
+                    stolen_addresses: now.stolen_since(None),
                     ..api::Update::default()
                 };
                 [update].into()

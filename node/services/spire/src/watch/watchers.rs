@@ -166,6 +166,7 @@ impl Watches {
 
     async fn run(self) {
         let mut refused = Arc::clone(self.state.local().locks().refused_ids());
+        let mut stolen = self.state.local().stolen_addresses();
         let mut feed = self.state.registry().subscribe();
         let mut checks = environment::ticks(&**self.state.consensus().clock(), CHECK_INTERVAL);
         loop {
@@ -192,6 +193,11 @@ impl Watches {
             }
             // Below an upstream CA, the trust bundle does not change with the cluster's own CAs.
             changes.for_all |= changes.has_authorities && is_below_upstream(&self.state.local());
+            // The lock of a server that has already left changes no member.
+            if changes.has_authorities || changes.for_all {
+                let before = std::mem::replace(&mut stolen, self.state.local().stolen_addresses());
+                changes.for_all |= before != stolen;
+            }
             if changes.has_locks {
                 changes.add_refused_ids(&self.state.local(), &mut refused);
             }

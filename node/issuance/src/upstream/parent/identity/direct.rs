@@ -112,6 +112,7 @@ impl Direct {
     ) -> Result<Self, UpstreamError> {
         let store = Store::open(dir, Keys::Disk).map_err(unusable)?;
         keeper.servers.set_cluster(store.cluster());
+        keeper.servers.load_stolen_servers(&store);
         let nobody_yet = Some(keeper.trust(Vec::new()));
         Ok(Self {
             servers: Arc::new(keeper.servers.as_nobody(nobody_yet).map_err(tls)?),

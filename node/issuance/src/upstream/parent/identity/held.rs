@@ -78,11 +78,12 @@ async fn report_on_stream(
     must_renew: &AtomicBool,
 ) -> Status {
     let opened = servers.open(|channel| open(channel, servers, store));
-    let ((requests, mut updates, first), _) = match opened.await {
+    let ((requests, mut updates, first), address) = match opened.await {
         Ok(opened) => opened,
         Err(status) => return status,
     };
     let receive = |update: Update| {
+        servers.learn_stolen_servers(&update, &address, store);
         if let Some(duties) = update.duties {
             must_renew.store(duties.must_renew, Ordering::Relaxed);
         }
