@@ -204,10 +204,6 @@ impl RegistryBuilder {
         }
         for bundle in part.bundles {
             let bundle = wire::bundle(&bundle)?;
-            // A restore can lift a taint. With its old window, every new SVID would be due at once.
-            for root in bundle.x509_authorities.iter().filter(|a| !a.is_tainted()) {
-                self.renewals.remove(&root.authority_id());
-            }
             let name = bundle.trust_domain.as_str().to_owned();
             self.bundles.insert(name, Arc::new(bundle));
         }
@@ -233,7 +229,7 @@ impl RegistryBuilder {
     /// # Errors
     /// The bundle of the agent's trust domain has no root.
     pub(super) fn finish(
-        &self,
+        &mut self,
         feed_index: u64,
         trust_domain: &TrustDomain,
     ) -> Result<Registry, String> {
@@ -241,16 +237,18 @@ impl RegistryBuilder {
         let bundle = federated.remove(trust_domain.as_str());
         let bundle = bundle.filter(|bundle| !bundle.x509_authorities.is_empty());
         let bundle = bundle.ok_or_else(|| format!("the bundle of {trust_domain} has no root"))?;
-        // Drops windows of removed authorities.
-        let named = bundle.x509_authorities.iter().map(|a| a.authority_id());
-        let renewals = named.filter_map(|id| self.renewals.get_key_value(&id));
+        // A restore can lift a taint. With its old window, every new SVID would be due at once.
+        self.renewals.retain(|id, _| {
+            let mut roots = bundle.x509_authorities.iter();
+            roots.any(|root| root.is_tainted() && root.authority_id() == *id)
+        });
         let mut registry = Registry {
             feed_index,
             entries: self.entries.clone(),
             expired: BTreeMap::new(),
             server_time: self.server_time,
             skipped: self.skipped.clone(),
-            renewals: renewals.map(|(id, w)| (id.clone(), w.clone())).collect(),
+            renewals: self.renewals.clone(),
             bundle,
             lacks_token_keys: false,
             federated,
@@ -425,6 +423,22 @@ mod tests {
         let after = builder.finish(1, &before.bundle.trust_domain);
         let after = after.expect("has a root");
         assert_eq!(after.due_at(Some(&root), i64::MAX, 0.5), i64::MAX);
+    }
+
+    #[test]
+    fn apply_federated_bundle_with_a_tainted_root_of_ours_keeps_its_window() {
+        let before = received(&[], environment::now());
+        let mut other = wire::bundle_message(&before.federated["other.org"]);
+        other.x509_authorities[0].tainted = false;
+        let mut builder = RegistryBuilder::of(&before);
+        let update = Update {
+            bundles: vec![other],
+            ..Update::default()
+        };
+        builder.apply(update).expect("a valid update");
+        let after = builder.finish(1, &before.bundle.trust_domain);
+        assert_eq!(before.renewals.len(), 1);
+        assert_eq!(after.expect("has a root").renewals, before.renewals);
     }
 
     #[test]
