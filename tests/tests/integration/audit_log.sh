@@ -70,8 +70,10 @@ older_disk() {
     eventually prints 'minted_x509_svid on node 3' at 2 audit trace payroll.pem
     eventually prints 'node 3, issuance log: the server has lost events.*copy on node 1' at 2 audit search -event minted_x509_svid
     [ "$(grep -oE " id=$S/[a-z]+" out | tr -d '\n')" = " id=$S/before id=$S/payroll id=$S/after" ]
+    prints 'can lack the last ones' at 2 audit search -spiffeID "$S/unknown"
+    grep 'No events match' out
     eventually prints "$S/payroll" at 2 audit export -log issuance -cursor cursor
-    lacks "$S/payroll" at 2 audit export -log issuance -cursor cursor
+    lacks "$S/payroll|has lost events" at 2 audit export -log issuance -cursor cursor
 
     eventually refuses 'audit_events_lost' at 2 status -check
     grep 'node 3 has lost events' out

@@ -74,7 +74,7 @@ struct Stream {
     log: LogName,
     /// Another server's copy, which is read in place of a node's own log.
     copy: Option<api::LogCopy>,
-    /// The stream has only events that the node has lost.
+    /// The stream has only events that the node has lost, and no earlier reading has passed them.
     is_of_lost: bool,
 }
 
@@ -228,15 +228,16 @@ impl Reading {
         }
         for lost in self.copies.lost() {
             if start == Start::Oldest && logs.contains(&lost.log) {
+                let number = self
+                    .merge
+                    .open_lost(lost.node, lost.log, lost.from, lost.end);
+                let is_passed = self.merge.needed().contains(&(number, Start::At(lost.end)));
                 let stream = Stream {
                     holder: Holder::Node(lost.node),
                     log: lost.log,
                     copy: Some(lost.copy.clone()),
-                    is_of_lost: true,
+                    is_of_lost: !is_passed,
                 };
-                let number = self
-                    .merge
-                    .open_lost(lost.node, lost.log, lost.from, lost.end);
                 self.streams.insert(number, stream);
             }
         }
@@ -362,10 +363,8 @@ impl Reading {
         let mut warnings = Vec::new();
         match page {
             Ok(mut page) => {
-                if is_of_lost
-                    && !page.records.is_empty()
-                    && let Some(copy) = &copy
-                {
+                // Also without a match, which may be among the events that the copy lacks.
+                if is_of_lost && let Some(copy) = &copy {
                     page.warnings.push(format!(
                         "the server has lost events, as after a restore of its disk; they come from the copy on node {}, which can lack the last ones",
                         copy.holder_id
