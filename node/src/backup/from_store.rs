@@ -141,8 +141,8 @@ pub(super) async fn fetch(
             .join(" ")
     })?;
     backup.logs.unread.extend(of_newer_key);
-    backup.logs.is_from_store = true;
     let index = backup.survey.applied.index;
+    backup.logs.is_from_store = has_log_since(search.objects.iter().chain(&others), index);
     let newer = wanted.newer_key.iter().map(|key| (key, &others));
     for (key, objects) in [(key, &search.objects)].into_iter().chain(newer) {
         let damage = add_logs(&store, objects, key, index, &mut backup.logs.own).await?;
@@ -174,6 +174,13 @@ fn is_wanted_backup(object: &Object, wanted: &Wanted) -> bool {
         && wanted
             .before_s
             .is_none_or(|at| object.stored_ms / 1_000 < at)
+}
+
+/// Whether these objects of one cluster show that it has sent its log, and was still sending at the log position `index`.
+/// The last piece can be older than that position, because not every log entry has an event.
+fn has_log_since<'a>(mut objects: impl Iterator<Item = &'a Object> + Clone, index: u64) -> bool {
+    objects.clone().any(|one| one.name.kind == Kind::Log)
+        && objects.any(|one| one.name.log_index >= index)
 }
 
 /// Where a state comes from, if not from the store.
@@ -211,7 +218,7 @@ pub(super) async fn later_logs(
     };
     add_later_clusters(&store, &objects, cluster_id, index, key.as_slice(), logs).await?;
     objects.retain(|one| one.name.cluster_id == cluster_id);
-    logs.is_from_store = objects.iter().any(|one| one.name.log_index >= index);
+    logs.is_from_store = has_log_since(objects.iter(), index);
     let later = objects.iter().filter(|one| one.name.log_index > index);
     let Some(newest) = later.max_by_key(|one| one.stored_ms) else {
         return Ok(());

@@ -6,8 +6,9 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use chancery_audit::RESTORED_LOGS;
 use chancery_audit::replay::{Baseline, LaterChanges};
-use chancery_audit_log::{PublicKey, SigningKey, Writer, copies, find_directories};
+use chancery_audit_log::{PublicKey, SigningKey, Timestamp, Writer, copies, find_directories};
 use chancery_backup::Facts;
 use chancery_base::environment;
 use chancery_explain::shell_word;
@@ -152,9 +153,8 @@ impl Replay {
             }
         }
         let has_revoked_roots = had_root && facts.signing_authorities(now).next().is_none();
-        let is_elsewhere = |directory: &PathBuf| !directory.starts_with(scratch.path());
         Ok(Self {
-            has_later_log: sent.is_from_store || later.continuing.iter().any(is_elsewhere),
+            has_later_log: sent.is_from_store || has_other_log(&later.continuing, scratch.path()),
             later,
             is_skipped: flags.skip_replay,
             past_cluster_ids: baseline.cluster.ids().cloned().collect(),
@@ -360,6 +360,20 @@ fn list(f: &mut fmt::Formatter<'_>, title: &str, items: &[String]) -> fmt::Resul
     }
 }
 
+/// Whether one of these logs is not the backup's own, which is below `own` and can end shortly after the state. An earlier
+/// restore has left that log in two more places, so a log there counts only if it ends later.
+fn has_other_log(continuing: &[(PathBuf, Timestamp)], own: &Path) -> bool {
+    let of_backup = continuing.iter().filter(|(dir, _)| dir.starts_with(own));
+    let own_end = of_backup.map(|(_, end)| *end).max();
+    continuing.iter().any(|(dir, end)| {
+        let may_be_own = dir.starts_with(own)
+            || dir
+                .iter()
+                .any(|part| part == RESTORED_LOGS || part == copies::FOLDER);
+        !may_be_own || Some(*end) > own_end
+    })
+}
+
 /// The audit keys of the nodes that ran on this machine, derived from their peer keys. In the baseline's own cluster,
 /// only its members count. A state has no audit key of a member that had not yet recorded a checkpoint.
 fn own_audit_keys(states: &[PathBuf], baseline: Baseline<'_>) -> Vec<PublicKey> {
@@ -449,4 +463,25 @@ fn describe(withdrawal: &Withdrawal) -> Option<String> {
         Withdrawal::RemoveFromBundle(key) => ("removed from the trust bundle: key", &key.id),
     };
     Some(format!("{action} {}", shell_word(name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn has_other_log_ignores_the_log_of_the_backup_and_its_copies() {
+        for (directory, end, counts) in [
+            ("/scratch/own/b/c/node-2", 11, false),
+            ("/data/set-aside-1/restored-audit/a/c/node-1", 10, false),
+            ("/data/audit/peer-copies/c/node-1", 10, false),
+            ("/data/audit/peer-copies/c/node-1", 11, true),
+            ("/data/set-aside-1/audit", 10, true),
+        ] {
+            let logs = [("/scratch/own/a/c/node-1", 10), (directory, end)];
+            let logs = logs.map(|(dir, end)| (PathBuf::from(dir), Timestamp::from_seconds(end)));
+            let found = has_other_log(&logs, Path::new("/scratch"));
+            assert_eq!(found, counts, "{directory} until {end}");
+        }
+    }
 }

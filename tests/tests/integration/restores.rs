@@ -15,6 +15,11 @@ fn restore_without_a_log_from_after_the_backup_needs_a_decision() -> anyhow::Res
 }
 
 #[test]
+fn second_restore_does_not_count_the_log_of_the_backup_as_later() -> anyhow::Result<()> {
+    run("log_of_the_backup")
+}
+
+#[test]
 fn restore_with_a_root_for_each_node_continues_with_the_prepared_one() -> anyhow::Result<()> {
     run("per_node")
 }

@@ -164,6 +164,33 @@ no_later_log() {
     eventually is_signed_for web
 }
 
+has_no_quorum() { rm -f fresh.backup && refuses staleOK at 1 backup save -file fresh.backup; }
+has_signed_backup_event() {
+    prints '"event":"backup' chancery audit search -dir 1/chancery.data/audit -log admin -limit 0 -output json && ! grep -q '"unsigned"' out
+}
+
+# Without a quorum, the state is older than the last events of the log in the backup.
+log_of_the_backup() {
+    first -recoveryKeyFile key
+    two_more
+    stop 2
+    stop 3
+    eventually has_no_quorum
+    at 1 backup save -staleOK -file state.backup
+    eventually has_signed_backup_event
+    mkdir backups
+    chancery backup full -staleOK -config 1/chancery.toml -directory backups
+    stop 1
+
+    restore_on 4 -acceptIncompleteLog
+    start 4
+    eventually test -e 4/chancery.data/restored-audit/copied
+    stop 4
+    chancery set-aside -dir 4 -yes
+    refuses 'no audit log from after the backup' restore_on 4
+    restore_on 4 -auditArchive 1/chancery.data/audit -dryRun
+}
+
 second_restore() {
     begin
     save backups

@@ -171,7 +171,7 @@ impl<'a> Collector<'a> {
 
     pub(super) fn finish(
         mut self,
-        continuing: Vec<PathBuf>,
+        continuing: Vec<(PathBuf, Timestamp)>,
         mut problems: Vec<String>,
         mut unread: Vec<String>,
     ) -> LaterChanges {

@@ -53,9 +53,9 @@ pub struct LaterChanges {
     pub changes: Vec<LaterChange>,
     /// The periods for which there is no verified log. The last one has no end.
     pub gaps: Vec<Period>,
-    /// The directories with a log of the baseline's cluster that begins before the baseline and ends after it. Any
-    /// other log cannot show that nothing was withdrawn.
-    pub continuing: Vec<PathBuf>,
+    /// The directories with a log of the baseline's cluster that begins before the baseline and ends after it, each
+    /// with that end. Any other log cannot show that nothing was withdrawn.
+    pub continuing: Vec<(PathBuf, Timestamp)>,
     /// Why events could not be read or verified, unless that is in `unread`.
     pub problems: Vec<String>,
     /// What could not be read, although it may have withdrawals.
@@ -131,8 +131,8 @@ impl LaterChanges {
                 }
             });
             let logged = collector.take_logged();
-            if logged.is_some_and(|period| period.contains(&saved_at)) {
-                continuing.push(directory.clone());
+            if let Some(period) = logged.filter(|period| period.contains(&saved_at)) {
+                continuing.push((directory.clone(), *period.end()));
             }
             match read {
                 Ok(found) => {

@@ -263,10 +263,12 @@ fn read_log_continues_the_baseline_only_if_it_has_events_before_and_after_it() {
     let key = SigningKey::derive(writer, SECRET);
     let other = Node::with_key(tempfile::tempdir().unwrap(), key);
     let other = other.signed(9, LOCK, "a").signed(11, LOCK, "b");
-    assert_eq!(
-        read(&[&stale, &late, &whole, &other]).continuing,
-        [whole.folder.path()]
-    );
+    let continuing = read(&[&stale, &late, &whole, &other]).continuing;
+    let [(directory, end)] = &continuing[..] else {
+        panic!("{continuing:?}")
+    };
+    assert_eq!(directory, whole.folder.path());
+    assert!(*end >= at(11));
 }
 
 #[test]

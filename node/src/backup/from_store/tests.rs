@@ -101,3 +101,11 @@ async fn named_backup_of_the_locked_server_counts_only_from_before_the_lock() {
     let earlier = object("backup", 10, 3, 3, 100).address;
     assert!(search(&later).named(&earlier).await.unwrap().is_some());
 }
+
+#[test]
+fn has_log_since_needs_more_than_the_backup() {
+    let (backup, log) = (object("backup", 10, 1, 1, 2), object("log", 9, 1, 1, 1));
+    assert!(has_log_since([&log, &backup].into_iter(), 10));
+    assert!(!has_log_since([&backup].into_iter(), 10));
+    assert!(!has_log_since([&log].into_iter(), 10));
+}
