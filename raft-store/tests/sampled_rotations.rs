@@ -40,7 +40,7 @@ pub(crate) fn commands() -> Vec<Command> {
             confirmed: confirmed(),
             resumes: 5,
             removed: vec![6],
-            pin_changed: false,
+            ..BeginRotation::default()
         }),
         Command::EndRotation(EndRotation {
             old_up_to: 1,

@@ -26,6 +26,9 @@ pub(super) fn begin(txn: &mut Txn<'_>, command: &BeginRotation) -> Ruling {
         return Ok(Err(Refusal::Malformed));
     }
     let mut all = txn.rotations()?;
+    if is_outdated(&all, command) {
+        return Ok(Err(Refusal::Conflict));
+    }
     let mut command = command.clone();
     if let Err(refusal) = settle_owed(txn, &mut all, &mut command)? {
         return Ok(Err(refusal));
@@ -73,6 +76,10 @@ pub(super) fn begin(txn: &mut Txn<'_>, command: &BeginRotation) -> Ruling {
             select(txn, rotation)?;
             earlier
         }
+        // Only its record holds the unconfirmed members back.
+        Some(earlier) if has_unconfirmed_member(txn, &earlier)? => {
+            return Ok(Err(Refusal::Conflict));
+        }
         _ => {
             let rotation = new(txn, command)?;
             select(txn, rotation)?
@@ -89,6 +96,18 @@ pub(super) fn begin(txn: &mut Txn<'_>, command: &BeginRotation) -> Ruling {
     all.last = Some(rotation);
     txn.put_rotations(&all);
     Ok(Ok(Outcome::default()))
+}
+
+/// Whether the command is a repeat, or was decided in a state that has changed since.
+fn is_outdated(all: &Rotations, command: &BeginRotation) -> bool {
+    let after_theft = all.last.as_ref().filter(|last| last.is_after_theft());
+    let is_overtaken = |known: u64| after_theft.is_some_and(|last| last.sequence > known);
+    command.follows.is_some_and(is_overtaken)
+        || command.is_owed && all.owed.as_ref().is_none_or(|owed| owed.begin != *command)
+}
+
+fn has_unconfirmed_member(txn: &Txn<'_>, rotation: &Rotation) -> Result<bool, StoreError> {
+    Ok(rotation.is_after_theft() && !txn.members()?.iter().all(|one| rotation.confirms(one)))
 }
 
 /// A rotation of the CA after a theft is the one that stolen servers need, once those of this cluster have left.
@@ -304,10 +323,7 @@ pub(super) fn end(txn: &mut Txn<'_>, command: &EndRotation) -> Ruling {
         }
         rotation.set_end(RotationEnd::Cancelled);
     } else {
-        let mut members = txn.members()?.into_iter();
-        if !has_withdrawn(txn, rotation)?
-            || rotation.is_after_theft() && !members.all(|member| rotation.confirms(&member))
-        {
+        if !has_withdrawn(txn, rotation)? || has_unconfirmed_member(txn, rotation)? {
             return Ok(Err(Refusal::Conflict));
         }
         rotation.set_end(RotationEnd::Done);

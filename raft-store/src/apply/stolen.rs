@@ -26,7 +26,8 @@ pub(super) fn check_caller(txn: &Txn<'_>, actor: Option<&Actor>, command: &Comma
         | Command::ChangeMembers(_)
         | Command::CreateNodeToken(_) => true,
         Command::CreateInvitation(c) => c.invitation.kind() == Invited::Server,
-        Command::BeginRotation(c) => c.reason() == RotationReason::Compromised,
+        // A command with any reason can force the open rotation, or take its place. Only the leader follows removals.
+        Command::BeginRotation(c) => c.reason() != RotationReason::Removal,
         _ => false,
     };
     if !(is_about_servers || caller.is_local()) || !txn.is_upgraded()? {
@@ -159,5 +160,6 @@ fn owe<'a>(all: &'a mut Rotations, begin: &BeginRotation) -> &'a mut OwedRotatio
     let earlier = std::mem::replace(&mut owed.begin, begin.clone());
     add_missing(&mut owed.begin.downstream, &earlier.downstream);
     owed.begin.force_after = begin.force_after.or(earlier.force_after);
+    owed.begin.is_owed = true;
     owed
 }

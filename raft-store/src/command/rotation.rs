@@ -41,6 +41,12 @@ pub struct BeginRotation {
     /// A person confirms that the PIN which a stolen server knew has changed.
     #[prost(bool, tag = "11")]
     pub pin_changed: bool,
+    /// It is the stored command of the owed rotation, and is refused once that has begun or changed.
+    #[prost(bool, tag = "12")]
+    pub is_owed: bool,
+    /// Sequence of the last rotation that the caller knew; 0 for none. It is refused if a theft has begun a later one.
+    #[prost(uint64, optional, tag = "13")]
+    pub follows: Option<u64>,
 }
 
 /// See [`super::Command::EndRotation`].

@@ -94,6 +94,26 @@ fn begin_rotation_after_second_theft_marks_the_new_key_unless_it_resumes() {
 }
 
 #[test]
+fn begin_rotation_after_theft_twice_from_the_same_state_begins_one() {
+    let following = |sequence| {
+        Command::BeginRotation(BeginRotation {
+            follows: Some(sequence),
+            ..after_theft()
+        })
+    };
+    let mut world = world();
+    // A planned rotation does not delay the report of a theft.
+    world.ok(start(RotationReason::Planned));
+    world.ok(following(0));
+    let first = last(&world);
+    assert_eq!(world.refused(following(0)), Refusal::Conflict);
+    assert_eq!(last(&world), first);
+
+    world.ok(following(first.sequence));
+    assert_eq!(world.refused(following(first.sequence)), Refusal::Conflict);
+}
+
+#[test]
 fn cancel_rotation_works_only_until_the_new_key_signs() {
     let mut world = world();
     world.ok(start(RotationReason::Planned));

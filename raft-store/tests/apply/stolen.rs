@@ -100,7 +100,18 @@ fn held_back_server_is_confirmed_only_by_root_on_a_confirmed_one() {
             remove: vec![1],
             ..ChangeMembers::default()
         };
+        let planned = BeginRotation {
+            reason: RotationReason::Planned.into(),
+            force_after: Some(0),
+            ..rotation(&world, &[])
+        };
+        let resumed = BeginRotation {
+            resumes: state(&world).0.last.map_or(0, |last| last.sequence),
+            ..planned.clone()
+        };
         let decisions = [
+            Command::BeginRotation(planned),
+            Command::BeginRotation(resumed),
             lock(3, all.clone()),
             lock(1, all.clone()),
             Command::BeginRotation(all.clone()),
@@ -188,6 +199,43 @@ fn held_back_leader_takes_the_steps_of_the_rotation() {
     assert_eq!(breach(&mut world, 2, root.clone(), other_change()), None);
     let confirm = Command::BeginRotation(rotation(&world, &[1, 2]));
     assert_eq!(breach(&mut world, 2, root, confirm), Some(Rule::HeldBack));
+}
+
+#[test]
+fn planned_rotation_does_not_end_the_hold_of_a_server() {
+    // Without authorities, the rotation has nothing left to revoke.
+    let mut world = after_lock(&[1, 2]);
+    let owed = state(&world).0.owed.unwrap();
+    world.ok(Command::BeginRotation(owed.begin));
+    let planned = Command::BeginRotation(BeginRotation {
+        reason: RotationReason::Planned.into(),
+        actor: Some(caller("uid:0")),
+        ..rotation(&world, &[])
+    });
+    assert_eq!(world.refused(planned.clone()), Refusal::Conflict);
+
+    let confirm = BeginRotation {
+        resumes: state(&world).0.last.unwrap().sequence,
+        ..rotation(&world, &[1, 2, 4])
+    };
+    world.ok(Command::BeginRotation(confirm));
+    world.ok(planned);
+}
+
+#[test]
+fn owed_rotation_begins_once_and_with_the_latest_confirmations() {
+    let owed = |world: &World| Command::BeginRotation(state(world).0.owed.unwrap().begin);
+    let mut world = after_lock(&[1, 2, 4]);
+    let late = owed(&world);
+    let stricter = rotation(&world, &[1, 2]);
+    world.ok(lock(3, stricter));
+    assert_eq!(world.refused(late), Refusal::Conflict);
+
+    let step = owed(&world);
+    world.ok(step.clone());
+    let begun = state(&world).0;
+    assert_eq!(world.refused(step), Refusal::Conflict);
+    assert_eq!(state(&world).0, begun);
 }
 
 #[test]

@@ -147,6 +147,7 @@ second_theft() {
 
     prints 'x509: done; the old keys are revoked' at 1 rotate -compromised -resume "$second" -force -wait 1s
     grep -q "revoked $root" out
+    refuses "nothing has changed.*which is done.*-resume $second " at 1 rotate -compromised -restart "$id" -wait 0s
     at 1 bundle show >after.pem
     for dir in svid of-parent of-department; do
         refuses 'unable to get local issuer' openssl verify -CAfile after.pem -untrusted "$dir/svid.pem" "$dir/svid.pem"

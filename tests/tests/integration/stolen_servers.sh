@@ -110,6 +110,8 @@ held_back() {
     at 1 invite admin mallory | as mallory login -invitation
     refuses 'may not confirm' as mallory "${confirm[@]}"
     refuses 'may not confirm' as mallory rotate -compromised -confirmServer 4 -wait 0s
+    eventually prints '-resume ' at 1 rotate -compromised -dryRun
+    refuses 'may not confirm' as mallory rotate -resume "$(rotation_id)" -force -wait 0s
     refuses 'may not confirm' as mallory lock -server 1 -reason test
     refuses 'may not confirm' as mallory cluster remove 1
     refuses 'may not confirm' as mallory invite server

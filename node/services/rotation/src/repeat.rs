@@ -6,12 +6,19 @@
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::BeginRotation;
 use chancery_raft_store::model::AuthorityKind;
+use tonic::Status;
 
-/// An open rotation that the caller has to resume or to restart.
+/// A rotation that an earlier attempt of the same command may have begun.
 pub(crate) struct Undecided {
     pub(crate) id: String,
     /// What to do, for the caller.
     pub(crate) advice: String,
+}
+
+impl Undecided {
+    pub(crate) fn refusal(&self) -> Status {
+        Status::failed_precondition(format!("nothing has changed. {}", self.advice))
+    }
 }
 
 /// `restart` is the ID that the caller has passed; empty for none.
@@ -23,10 +30,18 @@ pub(crate) fn undecided(
     let rotations = directory.rotations();
     let is_needed_for_stolen_server =
         rotations.owed.is_some() && begin.kinds().any(|kind| kind == AuthorityKind::X509);
-    let open = rotations.after_theft()?;
-    let id = open.id(directory.cluster());
-    if begin.resumes != 0 || !open.covers(begin) || is_needed_for_stolen_server || restart == id {
+    let last = rotations.last.as_ref()?;
+    let id = last.id(directory.cluster());
+    let may_be_repeat = last.is_after_theft() && last.covers(begin) && begin.resumes == 0;
+    if !may_be_repeat || is_needed_for_stolen_server || restart == id {
         return None;
+    }
+    if !last.is_open() {
+        let advice = format!(
+            "Your -restart does not name the last rotation, which is done. To see its result, replace that flag by -resume {id} in this \
+             command. To replace the keys once more, leave the flag out"
+        );
+        return (!restart.is_empty()).then_some(Undecided { id, advice });
     }
     let other_restart = match restart.is_empty() {
         true => "",

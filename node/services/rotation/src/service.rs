@@ -56,6 +56,7 @@ impl RotationApi for RotationService {
                 ))
             })?;
         let (asked, time) = (request.get_ref(), self.state.cluster_time());
+        let restart = asked.selection.as_ref().map_or("", |one| &one.restart);
         let begin = {
             let directory = self.state.local();
             let mut begin = self.command(
@@ -69,13 +70,12 @@ impl RotationApi for RotationService {
                 directory
                     .check_decider(self.state.consensus().me(), actor)
                     .map_err(|breach| breach_status(&breach))?;
-                let restart = asked.selection.as_ref().map_or("", |one| &one.restart);
                 if let Some(open) = repeat::undecided(&directory, &begin, restart) {
-                    return Err(Status::failed_precondition(format!(
-                        "nothing has changed. {}",
-                        open.advice
-                    )));
+                    return Err(open.refusal());
                 }
+                // An earlier attempt of this call may still be on its way to the log.
+                let last = directory.rotations().last.as_ref();
+                begin.follows = Some(last.map_or(0, |last| last.sequence));
                 let mut unconfirmed =
                     preview::unconfirmed_servers(&directory, time, &begin, &self.peer_address);
                 unconfirmed.retain(|server| !asked.confirmed_servers.contains(server));
@@ -101,14 +101,20 @@ impl RotationApi for RotationService {
         };
         match self
             .state
-            .write(actor, Command::BeginRotation(begin))
+            .write(actor, Command::BeginRotation(begin.clone()))
             .await?
             .accepted()
         {
             Ok(_) => self.progress().await,
-            Err(Refusal::Conflict) => Err(Status::failed_precondition(
-                "a rotation after a theft is open; `chancery status` shows how to watch it",
-            )),
+            Err(Refusal::Conflict) => {
+                let open = repeat::undecided(&self.state.local(), &begin, restart);
+                Err(match open {
+                    Some(open) => open.refusal(),
+                    None => Status::failed_precondition(
+                        "nothing has changed, because a rotation after a theft is open; `chancery status` shows what it waits for",
+                    ),
+                })
+            }
             Err(refusal @ Refusal::PinUnchanged) => Err(chancery_common_services::status::refused(
                 refusal, "rotation",
             )),
