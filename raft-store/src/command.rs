@@ -635,6 +635,11 @@ impl Command {
                 redemption: Some(Redemption::Host(command)),
                 ..
             }) => command.token.iter().any(|token| token.name.is_some()),
+            Self::CreateSignIn(command)
+            | Self::RedeemInvitation(RedeemInvitation {
+                redemption: Some(Redemption::Admin(command)),
+                ..
+            }) => !command.sign_in.machine_fingerprint.is_empty(),
             Self::AttestAgent(command) | Self::AttestNewAgent(command) => {
                 !command.address.is_empty() || command.member.is_some()
             }

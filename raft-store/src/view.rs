@@ -660,6 +660,18 @@ impl Txn<'_> {
         self.get(Table::Agents, path.as_bytes())
     }
 
+    /// An agent as it was before this command, which may have removed it.
+    pub(crate) fn agent_before_command(&self, path: &str) -> Result<Option<Agent>, StoreError> {
+        let (table, key) = (Table::Agents, path.as_bytes());
+        let row = table.key(key);
+        let bytes = match self.batch.get(&row) {
+            Some(written) => written.clone(),
+            None if self.base.is_absent(Lookup::Row(table, key)) => None,
+            None => self.base.row(&row)?,
+        };
+        bytes.map(|bytes| decode(table, &bytes)).transpose()
+    }
+
     /// Agent by insertion sequence.
     pub fn agent_by_sequence(&self, sequence: u64) -> Result<Option<Agent>, StoreError> {
         match self.get_bytes(Table::AgentSequence, &sequence.to_be_bytes())? {

@@ -65,6 +65,8 @@ fn sign_in() -> SignIn {
         running_end_ms: 0,
         inviter_principal: None,
         provider_rules: Vec::new(),
+        machine_fingerprint: Vec::new(),
+        former_hosts: Vec::new(),
     }
 }
 

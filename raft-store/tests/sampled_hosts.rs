@@ -94,6 +94,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             naming: 2,
             machine: vec![3],
             former_agent: "/f".into(),
+            machine_fingerprint: Vec::new(),
         })),
         ..JoinToken::default()
     };
@@ -186,6 +187,28 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             "record-agent-with-earlier-addresses",
             message(Agent {
                 earlier_addresses: vec!["::1".into()],
+                ..Default::default()
+            }),
+        ),
+        (
+            "record-agent-with-fingerprint",
+            message(Agent {
+                machine_fingerprint: vec![7],
+                ..Default::default()
+            }),
+        ),
+        (
+            "record-name-claim-with-fingerprint",
+            message(NameClaim {
+                machine_fingerprint: vec![7],
+                ..Default::default()
+            }),
+        ),
+        (
+            "record-sign-in-with-former-hosts",
+            message(SignIn {
+                machine_fingerprint: vec![7],
+                former_hosts: vec!["/h".into()],
                 ..Default::default()
             }),
         ),

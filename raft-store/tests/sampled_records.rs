@@ -252,6 +252,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         downstream_keys: Vec::new(),
         name_from_administrator: None,
         earlier_addresses: Vec::new(),
+        machine_fingerprint: Vec::new(),
         lasting_key: Vec::new(),
         presence: 0,
         address: String::new(),

@@ -128,6 +128,7 @@ impl Joiner {
             agent_id: self.agent_id.clone(),
             is_member: !self.cluster_ids.is_empty(),
             cluster_ids: self.cluster_ids.clone(),
+            machine_fingerprint: Machine::fingerprint(),
             ..Default::default()
         }
     }

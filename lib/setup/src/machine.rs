@@ -8,6 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use aws_lc_rs::digest::{SHA256, digest};
+use chancery_base::machine_id::machine_id;
 use chancery_base::{NewFile, package};
 use clap::Args;
 
@@ -88,6 +90,15 @@ impl<'a> Machine<'a> {
             .unwrap_or_default()
             .trim()
             .to_owned()
+    }
+
+    /// A digest by which a cluster finds the sign-ins on a host; empty if the machine has no ID. It includes the host name,
+    /// because clones often keep the ID.
+    pub fn fingerprint() -> Vec<u8> {
+        machine_id().map_or_default(|id| {
+            let text = format!("{id} {}", Self::host_name());
+            digest(&SHA256, text.as_bytes()).as_ref().to_vec()
+        })
     }
 
     /// Whether it uses the package's folders and service.

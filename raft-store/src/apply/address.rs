@@ -38,28 +38,6 @@ impl Moves {
         Ok(earlier)
     }
 
-    /// The [`Agent::earlier_addresses`] of a new host at `address`. A thief with a sign-in on the `replaced` one may have
-    /// invited it, so a lock of the name must still find that sign-in.
-    pub(super) fn inherited_addresses(
-        &mut self,
-        txn: &Txn<'_>,
-        replaced: &Agent,
-        address: &str,
-    ) -> Result<Vec<String>, StoreError> {
-        if address.is_empty() {
-            return Ok(Vec::new());
-        }
-        let in_use = self.signed_in_from(txn)?;
-        let mut earlier = vec![address.to_owned()];
-        for one in replaced.earlier_addresses.iter().chain([&replaced.address]) {
-            if in_use.contains(one) && !earlier.contains(one) {
-                earlier.push(one.clone());
-            }
-        }
-        earlier.truncate(if earlier.len() == 1 { 0 } else { EARLIER_MAX });
-        Ok(earlier)
-    }
-
     fn signed_in_from(&mut self, txn: &Txn<'_>) -> Result<&BTreeSet<String>, StoreError> {
         let addresses = match self.signed_in_from.take() {
             Some(addresses) => addresses,

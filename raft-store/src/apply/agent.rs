@@ -152,13 +152,11 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     {
         return Ok(Err(Refusal::AgentBanned));
     }
-    let replaced = match &name {
-        Some(claim) => match host::take_name(txn, claim, command)? {
-            Ok(replaced) => replaced,
-            Err(refusal) => return Ok(Err(refusal)),
-        },
-        None => None,
-    };
+    if let Some(claim) = &name
+        && let Err(refusal) = host::take_name(txn, claim, command)?
+    {
+        return Ok(Err(refusal));
+    }
     let mut selectors = command.selectors.clone();
     selectors.sort();
     selectors.dedup();
@@ -166,10 +164,9 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     if return_within.is_some() && member.is_none() {
         member.clone_from(&command.member);
     }
-    let earlier_addresses = match (&existing, &replaced) {
-        (Some(agent), _) => Moves::default().earlier_addresses(txn, agent, &command.address)?,
-        (None, Some(host)) => Moves::default().inherited_addresses(txn, host, &command.address)?,
-        (None, None) => Vec::new(),
+    let earlier_addresses = match &existing {
+        Some(agent) => Moves::default().earlier_addresses(txn, agent, &command.address)?,
+        None => Vec::new(),
     };
     let presence = existing.as_ref().map_or(0, |agent| agent.presence);
     let (sequence, agent_version) = match existing {
@@ -191,6 +188,10 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         return_key: command.return_key.clone(),
         return_within,
         member,
+        machine_fingerprint: name
+            .as_ref()
+            .map(|claim| claim.machine_fingerprint.clone())
+            .unwrap_or_default(),
         machine: name.map(|claim| claim.machine).unwrap_or_default(),
         lasting_key: Vec::new(),
         presence,

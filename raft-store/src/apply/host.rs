@@ -14,18 +14,14 @@ use crate::model::{
 use crate::store::StoreError;
 use crate::view::{Similarity, Txn};
 
-/// Gives an attesting agent the name that its token claims, and evicts and returns the host that it replaces.
-pub(super) fn take_name(
-    txn: &mut Txn<'_>,
-    claim: &NameClaim,
-    command: &AttestAgent,
-) -> Result<Result<Option<Agent>, Refusal>, StoreError> {
+/// Gives an attesting agent the name that its token claims, and evicts the host that it replaces.
+pub(super) fn take_name(txn: &mut Txn<'_>, claim: &NameClaim, command: &AttestAgent) -> Ruling {
     let Some(alias) = txn.entry(&claim.alias_id)?.filter(Entry::is_automatic) else {
-        return Ok(Ok(None));
+        return Ok(Ok(Outcome::default()));
     };
     let holders = txn.name_holders(&alias.spiffe_path, &command.path)?;
     let mut replaced = match holders.admit(claim) {
-        Ok(host) => host.cloned(),
+        Ok(host) => host.map(|host| host.path.clone()),
         Err(refusal) => return Ok(Err(refusal)),
     };
     let is_asked_for = match claim.naming() {
@@ -43,9 +39,9 @@ pub(super) fn take_name(
         && !former.machine.is_empty()
         && former.machine == claim.machine
     {
-        replaced = Some(former);
+        replaced = Some(former.path);
     }
-    if let Some(path) = replaced.as_ref().map(|host| host.path.clone()) {
+    if let Some(path) = replaced {
         let _ = agent::delete(txn, &AgentPath { path })?;
     }
     if claim.naming() == Naming::Replacement {
@@ -54,7 +50,7 @@ pub(super) fn take_name(
     if alias.parent_path != command.path.as_str() {
         reveal(txn, &alias, &command.path)?;
     }
-    Ok(Ok(replaced))
+    Ok(Ok(Outcome::default()))
 }
 
 /// The other invitations and tokens were meant for the same replacement, so they must not evict the new host.

@@ -20,6 +20,7 @@ mod downstream;
 mod entry;
 mod estate;
 mod federation;
+mod former_hosts;
 mod host;
 mod invitation;
 mod issuance;
@@ -241,6 +242,7 @@ fn run(txn: &mut Txn<'_>, actor: Option<&Actor>, command: &Command) -> Ruling {
     creator::end_unauthorized(txn, principal, command)?;
     txn.update_sets()?;
     host::remember_entries(txn)?;
+    former_hosts::record(txn)?;
     rotation::stamp_changes(txn)?;
     Ok(ruling)
 }

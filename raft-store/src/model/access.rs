@@ -56,9 +56,26 @@ pub struct SignIn {
     /// Digest of the provider's settings that decide who may sign in. Empty for a guest, and before feature level 25.
     #[prost(bytes = "vec", tag = "16")]
     pub provider_rules: Vec<u8>,
+    /// Digest of the client's machine ID and host name; empty if that is unknown, and before feature level 25.
+    #[prost(bytes = "vec", tag = "17")]
+    pub machine_fingerprint: Vec<u8>,
+    /// The names and agent paths that hosts with its address or fingerprint have lost, at most
+    /// [`SignIn::FORMER_HOSTS_MAX`].
+    #[prost(string, repeated, tag = "18")]
+    pub former_hosts: Vec<String>,
 }
 
 impl SignIn {
+    /// Longest list of [`SignIn::former_hosts`].
+    pub const FORMER_HOSTS_MAX: usize = 32;
+
+    /// Whether it may be on a host that had this name or agent path. A full list stands for every host, so that a thief
+    /// gains nothing by filling it.
+    pub fn may_be_on_former_host(&self, path: &str) -> bool {
+        self.former_hosts.len() >= Self::FORMER_HOSTS_MAX
+            || self.former_hosts.iter().any(|former| former == path)
+    }
+
     /// Key of its row. Times are positive, so their bytes have the order of their values.
     pub fn row_key(&self) -> Vec<u8> {
         let expiry = self.token_expires_at.to_be_bytes();

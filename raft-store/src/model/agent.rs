@@ -114,10 +114,14 @@ pub struct Agent {
     /// that the token gave it, which may be empty. Any other host of a department may be an editor's machine.
     #[prost(string, optional, tag = "22")]
     pub name_from_administrator: Option<String>,
-    /// Its first address, and later ones from which somebody had signed in when it left them, or when it replaced the host
-    /// that had them. A copy of its key can change `address`, but cannot remove these.
+    /// Its first address, and later ones from which somebody had signed in when it left them. A copy of its key can change
+    /// `address`, but cannot remove these.
     #[prost(string, repeated, tag = "23")]
     pub earlier_addresses: Vec<String>,
+    /// Digest of its machine ID and host name when it used its invitation; empty if that is unknown. Unlike `machine`,
+    /// any user of the host can compute it.
+    #[prost(bytes = "vec", tag = "24")]
+    pub machine_fingerprint: Vec<u8>,
 }
 
 /// What the servers last recorded about a host's agent. It is only for reports.

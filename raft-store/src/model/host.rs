@@ -31,6 +31,9 @@ pub struct NameClaim {
     /// Path of the agent that the joining machine says it was; may be empty.
     #[prost(string, tag = "4")]
     pub former_agent: String,
+    /// Becomes [`Agent::machine_fingerprint`].
+    #[prost(bytes = "vec", tag = "5")]
+    pub machine_fingerprint: Vec<u8>,
 }
 
 /// What happens if another host has the name that a join token claims.

@@ -115,6 +115,42 @@ fn moves_keep_the_first_address_and_those_of_sign_ins() {
 }
 
 #[test]
+fn delete_agent_is_recorded_in_the_sign_ins_from_its_address_up_to_a_limit() {
+    let mut world = World::new();
+    for host in [1, 2] {
+        let sign_in = SignIn {
+            token_sha256: vec![host; 32],
+            key_sha256: vec![host; 32],
+            token_expires_at: i64::from(i32::MAX) * 2,
+            subject: "user:p:a".into(),
+            address: format!("192.0.2.{host}:4000"),
+            ..SignIn::default()
+        };
+        world.ok(Command::CreateSignIn(CreateSignIn { sign_in, ttl: 30 }));
+    }
+    let mut join_and_leave = |path: &str| {
+        world.ok(Command::AttestAgent(AttestAgent {
+            address: "192.0.2.1".into(),
+            ..attestation(path, "1")
+        }));
+        world.ok(Command::DeleteAgent(agent_path(path)));
+        world.ask(|txn| txn.sign_ins())
+    };
+    join_and_leave(AGENT);
+    let sign_ins = join_and_leave(AGENT);
+    assert_eq!(sign_ins[0].former_hosts, [AGENT]);
+    assert!(!sign_ins[0].may_be_on_former_host("/other"));
+
+    for number in 0..SignIn::FORMER_HOSTS_MAX {
+        join_and_leave(&format!("{AGENT}{number}"));
+    }
+    let sign_ins = join_and_leave(AGENT);
+    assert_eq!(sign_ins[0].former_hosts.len(), SignIn::FORMER_HOSTS_MAX);
+    assert!(sign_ins[0].may_be_on_former_host("/other"));
+    assert!(sign_ins[1].former_hosts.is_empty());
+}
+
+#[test]
 fn attest_again_replaces_serials_and_keeps_sequence() {
     let mut world = World::new();
     world.ok(attest(AGENT, "1"));

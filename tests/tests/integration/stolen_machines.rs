@@ -18,6 +18,16 @@ fn lock_host_ends_sign_ins_from_the_host_that_it_has_replaced() -> anyhow::Resul
 }
 
 #[test]
+fn lock_host_ends_sign_ins_from_a_removed_host_of_that_name() -> anyhow::Result<()> {
+    run("stolen_machines.sh", "removed_host")
+}
+
+#[test]
+fn lock_host_ends_sign_ins_from_a_host_that_has_lost_that_name() -> anyhow::Result<()> {
+    run("stolen_machines.sh", "renamed_host")
+}
+
+#[test]
 fn unlock_host_refuses_older_sign_ins_and_their_guests() -> anyhow::Result<()> {
     run("stolen_machines.sh", "other_network")
 }

@@ -8,6 +8,16 @@ set -u
 token_of() { chancery-agent api fetch jwt -audience db -spiffeID "$S/$2" -socketPath "$1/public/api.sock" | grep -o 'eyJ[^ ]*' | head -n 1; }
 validate() { chancery-agent api validate jwt -audience db -svid "$2" -socketPath "$1/public/api.sock"; }
 trusted() { openssl verify -CAfile <(at 1 bundle show) -untrusted "$1/svid.pem" "$1/svid.pem"; }
+# Signs the person $1 in on another machine than that of the hosts.
+login_elsewhere() { CHANCERY_FAULT_MACHINE_ID=00000000000000000000000000000002 as "$1" login -invitation; }
+export CHANCERY_FAULT_MACHINE_ID=00000000000000000000000000000001
+
+# Calls to the address in `relay` reach server 1 from 127.0.0.2.
+start_relay() {
+    relay="127.0.0.1:$((PORT + 6))"
+    python3 -B "$(dirname "$0")/relay.py" $((PORT + 6)) $((PORT + 3)) 127.0.0.2 >relay.log 2>&1 & PID[relay]=$!
+    eventually grep -q listening relay.log
+}
 
 host_lock() {
     first
@@ -36,13 +46,11 @@ host_lock() {
     fails as responder host list
 }
 
-# The host and a person on it first call from 127.0.0.2, through a relay. The function $1 then runs a host with its name at 127.0.0.1.
+# The host and a person on it first call from 127.0.0.2, which is all that links them. The function $1 then runs a host with its name at 127.0.0.1.
 lock_after() {
     first
-    local relay="127.0.0.1:$((PORT + 6))"
-    python3 -B "$(dirname "$0")/relay.py" $((PORT + 6)) $((PORT + 3)) 127.0.0.2 >relay.log 2>&1 & PID[relay]=$!
-    eventually grep -q listening relay.log
-    at 1 invite admin on-the-host -address "$relay" | as thief login -invitation
+    start_relay
+    at 1 invite admin on-the-host -address "$relay" | login_elsewhere thief
     at 1 invite admin elsewhere | as colleague login -invitation
     prints 'on-the-host +127.0.0.2:' at 1 signin list
     at 1 invite host stolen -address "$relay" | chancery-agent join -dir stolen
@@ -59,22 +67,49 @@ lock_after() {
 move() { sed -i "s/$1/127.0.0.1:$((PORT + 3))/" stolen/agent.toml && run_agent stolen; }
 # shellcheck disable=SC2317 # lock_after calls it.
 replace() { at 1 invite host stolen -replaces | chancery-agent join -dir successor && run_agent successor; }
+# shellcheck disable=SC2317 # lock_after calls it.
+remove() {
+    at 1 host remove stolen -yes
+    refuses 'was removed or renamed.*invited:on-the-host' at 1 lock -host stolen -reason test
+    at 1 invite host stolen | chancery-agent join -dir successor && run_agent successor
+}
 moved_host() { lock_after move; }
 replaced_host() { lock_after replace; }
+removed_host() { lock_after remove; }
 
-# People sign in from 127.0.0.2, through a relay. The agent never has that address, so their sign-ins outlast the lock.
+# The sign-in has only the fingerprint in common with the host. Another machine then gets the host's name.
+renamed_host() {
+    first
+    host 1 stolen ''
+    start_relay
+    at 1 invite admin on-the-host -address "$relay" | as thief login -invitation
+    at 1 invite admin colleague -address "$relay" | login_elsewhere colleague
+    local alias
+    alias=$(at 1 entry show -spiffeID "$S/stolen" | awk '/^Entry ID/ { print $4 }')
+    as thief entry delete -entryID "$alias"
+    export CHANCERY_FAULT_MACHINE_ID=00000000000000000000000000000003
+    as thief invite host stolen -address "127.0.0.1:$((PORT + 3))" | chancery-agent join -dir successor
+    run_agent successor
+    eventually prints '^stolen +online' at 1 host list
+
+    prints 'on-the-host from 127.0.0.2' at 1 lock -host stolen -reason test
+    refuses 'not signed in' as thief host list
+    as colleague host list
+}
+
+# People sign in from 127.0.0.2, an address that the agent never has. The lock ends only the sign-in that was made on the host.
 other_network() {
     first
     host 1 stolen ''
-    local relay="127.0.0.1:$((PORT + 6))"
-    python3 -B "$(dirname "$0")/relay.py" $((PORT + 6)) $((PORT + 3)) 127.0.0.2 >relay.log 2>&1 & PID[relay]=$!
-    eventually grep -q listening relay.log
-    at 1 invite admin alice -address "$relay" | as thief login -invitation
-    at 1 invite admin bob -address "$relay" | as bob login -invitation
+    start_relay
+    at 1 invite admin on-the-host -address "$relay" | as on-the-host login -invitation
+    at 1 invite admin alice -address "$relay" | login_elsewhere thief
+    at 1 invite admin bob -address "$relay" | login_elsewhere bob
 
-    as bob lock -host stolen -reason test -for 1h
+    prints 'on-the-host from 127.0.0.2' as bob lock -host stolen -reason test -for 1h
+    refuses 'not signed in' as on-the-host host list
     refuses 'stays locked.*Sign in again' as thief unlock -host stolen
-    as thief invite admin accomplice -address "$relay" | as accomplice login -invitation
+    as thief invite admin accomplice -address "$relay" | login_elsewhere accomplice
     refuses 'stays locked' as accomplice unlock -host stolen
     as bob unlock -host stolen
 

@@ -14,6 +14,7 @@
 pub mod batch;
 pub mod cluster_id;
 pub mod dependents;
+pub mod fingerprint;
 pub mod notice;
 pub mod page;
 pub mod propagation;

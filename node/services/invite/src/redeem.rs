@@ -11,7 +11,7 @@ use chancery_base::environment::{random, uuid_v4};
 use chancery_base::host_name;
 use chancery_cluster::token::NodeToken;
 use chancery_common_services::cluster_id::check_not_retired;
-use chancery_common_services::status;
+use chancery_common_services::{fingerprint, status};
 use chancery_department::{clusters, enrol};
 use chancery_identity::id::SpiffeId;
 use chancery_issuance::authority::kubelets::sync_seconds;
@@ -38,6 +38,7 @@ struct Use<'a> {
     invitation: &'a Invitation,
     token: Zeroizing<String>,
     now: i64,
+    machine_fingerprint: Vec<u8>,
 }
 
 type Prepared = Result<(Redemption, RedeemResponse), Status>;
@@ -99,6 +100,7 @@ impl InvitationsService {
                 token
             },
             now,
+            machine_fingerprint: fingerprint::accept(&self.state, &request.machine_fingerprint)?,
         };
         let (redemption, mut response) = match invitation.kind() {
             Invited::Server => self.for_server(&used, request.dry_run).await,
@@ -341,6 +343,7 @@ impl InvitationsService {
                 alias_id: uuid_v4(),
                 naming: used.invitation.naming_of_host().into(),
                 machine: sha256(&request.proof),
+                machine_fingerprint: used.machine_fingerprint.clone(),
                 former_agent: SpiffeId::parse(&request.agent_id)
                     .map(|id| id.path().to_owned())
                     .unwrap_or_default(),
@@ -480,6 +483,7 @@ fn for_person(used: &Use<'_>, key: Option<&KeyCaller>) -> Prepared {
         subject: binding.subject.clone(),
         address: key.address().to_string(),
         invited_as: Some(binding),
+        machine_fingerprint: used.machine_fingerprint.clone(),
         ..SignIn::default()
     };
     Ok((

@@ -44,8 +44,11 @@ impl Planner<'_> {
         let agent = directory
             .agent(path)
             .filter(|agent| self.sight.has_agent(directory, agent));
-        let agent = agent
-            .ok_or_else(|| crate::host_not_found(&similar::hosts(directory, self.sight, path)))?;
+        let agent = agent.ok_or_else(|| {
+            let advice = similar::former_host(directory, self.sight, path, self.now)
+                .unwrap_or_else(|| similar::hosts(directory, self.sight, path));
+            crate::host_not_found(&advice)
+        })?;
         // No process has the selector of an alias, so nobody verifies the name of a host.
         let is_name = |path: &str| {
             let mut entries = directory.entries_named(path).peekable();

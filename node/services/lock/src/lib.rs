@@ -9,7 +9,7 @@
 //! | `confirmations` | the hosts and downstream clusters that have to confirm |
 //! | `swarm_users` | revokes the agents of swarms that act for a locked person |
 //! | `minted` | revokes the agents of swarms that a locked minter has minted |
-//! | `machine` | the sign-ins and hosts at the address of a stolen machine |
+//! | `machine` | the sign-ins and hosts on a stolen machine |
 //! | `unlock` | who may lift the lock of a host |
 //! | `mesh` | waits for the policy of Istio meshes, and reports what it does |
 //! | `people` | the guests that end with a lock, and people of the same name |

@@ -1,4 +1,4 @@
-//! What else is on a stolen machine, by its IP address.
+//! What else is on a stolen machine, by its IP address and its fingerprint.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use chancery_api::chancery::inspect::v1::Filter;
 use chancery_api::chancery::lock::v1 as api;
 use chancery_department::sight::Sight;
+use chancery_inspect::host_names::alias_of;
 use chancery_inspect::hosts::{HOSTS_MAX, Hosts, expires_at};
 use chancery_inspect::search::Query;
 use chancery_raft_store::Command;
@@ -81,8 +82,8 @@ impl LocksService {
             .collect()
     }
 
-    /// Ends the sign-ins from the addresses of a host that is about to be locked, except the caller's. Their keys are on its
-    /// disk, and could lift the lock. Returns their number.
+    /// Ends the sign-ins whose keys may be on the disk of a host that is about to be locked, except the caller's. Returns
+    /// their number.
     pub(crate) async fn end_sign_ins_on_host(
         &self,
         call: &Call<'_>,
@@ -93,15 +94,14 @@ impl LocksService {
             .lock
             .as_ref()
             .filter(|lock| lock.kind() == LockKind::Host);
-        let Some(agent) = lock.and_then(|lock| self.state.local().agent(self.path(lock)?).cloned())
-        else {
+        let Some(path) = lock.and_then(|lock| self.path(lock)) else {
             return Ok(0);
         };
         let (own, now) = (
             call.actor.principal.as_ref().map(|own| &own.sign_in),
             self.state.earlier_clock(),
         );
-        let mut others: Vec<Arc<SignIn>> = {
+        let others: Vec<Arc<SignIn>> = {
             let directory = self.state.local();
             let all = directory.access().sign_ins_after(&[]);
             all.filter(|one| one.is_valid(now) && own != Some(&one.row_key()))
@@ -111,23 +111,35 @@ impl LocksService {
         if others.is_empty() {
             return Ok(0);
         }
-        let addresses = self.addresses_of(&agent).await;
-        if addresses.is_empty() {
-            report_unknown_address(&agent, &others, effect);
-            return Ok(0);
-        }
-        let count = others.len();
-        others.retain(|one| {
+        // A locked host may have been evicted.
+        let agent = self.state.local().agent(path).cloned();
+        let name = alias_of(&self.state.local(), &Sight::default(), path).map(str::to_owned);
+        let addresses = match &agent {
+            Some(agent) => self.addresses_of(agent).await,
+            None => BTreeSet::new(),
+        };
+        let fingerprint = agent
+            .as_ref()
+            .map(|agent| &agent.machine_fingerprint)
+            .filter(|fingerprint| !fingerprint.is_empty());
+        let (on_host, elsewhere): (Vec<_>, Vec<_>) = others.into_iter().partition(|one| {
             one.ip_address()
                 .is_some_and(|from| addresses.contains(&from))
+                || fingerprint == Some(&one.machine_fingerprint)
+                || one.may_be_on_former_host(path)
+                || name.iter().any(|name| one.may_be_on_former_host(name))
         });
-        if others.len() < count && call.responds_everywhere {
-            effect.remaining.push(remaining(
-                "Sign-ins from other addresses than the host's. One that was made on this host over another network, such as a VPN, cannot lift the lock, but keeps its other rights. To see the addresses of sign-ins:".to_owned(),
-                &["signin", "list"],
-            ));
+        if let Some(agent) = agent.as_ref().filter(|_| !elsewhere.is_empty()) {
+            if addresses.is_empty() {
+                report_unknown_address(agent, &elsewhere, effect);
+            } else if call.responds_everywhere {
+                effect.remaining.push(remaining(
+                    "Sign-ins from other addresses than the host's. If one is on this host all the same, for example as a copy, it cannot lift the lock, but keeps its other rights. To see the addresses of sign-ins:".to_owned(),
+                    &["signin", "list"],
+                ));
+            }
         }
-        if others.is_empty() {
+        if on_host.is_empty() {
             return Ok(0);
         }
         if !call.responds_everywhere {
@@ -139,7 +151,7 @@ impl LocksService {
         add_hit(
             effect,
             "sign_ins",
-            others
+            on_host
                 .iter()
                 .map(|one| format!("{} from {}", one.subject, one.address)),
         );
@@ -147,7 +159,7 @@ impl LocksService {
             return Ok(0);
         }
         let command = EndSignIns {
-            row_keys: others.iter().map(|one| one.row_key()).collect(),
+            row_keys: on_host.iter().map(|one| one.row_key()).collect(),
             may_be_stolen: self.state.local().cluster().is_upgraded(),
         };
         let outcome = self

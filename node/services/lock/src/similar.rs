@@ -29,6 +29,27 @@ pub(crate) fn hosts(directory: &Directory, sight: &Sight, path: &str) -> String 
     suggestion(names)
 }
 
+/// Names the sign-ins that may be on a host that has lost this name.
+pub(crate) fn former_host(
+    directory: &Directory,
+    sight: &Sight,
+    path: &str,
+    now: i64,
+) -> Option<String> {
+    let sign_ins = directory
+        .access()
+        .sign_ins_after(&[])
+        .filter(|one| sight.is_whole() && one.is_valid(now))
+        .filter(|one| one.former_hosts.iter().any(|former| former == path))
+        .map(|one| format!("{} ({})", one.id(), one.subject));
+    list(sign_ins).map(|sign_ins| {
+        format!(
+            ". A host with this name was removed or renamed. If it was stolen, end these sign-ins with `chancery signin end`, \
+             because they may be on its disk: {sign_ins}"
+        )
+    })
+}
+
 pub(crate) fn ids(directory: &Directory, sight: &Sight, path: &str) -> String {
     let ids = directory
         .entries_after(0)

@@ -9,7 +9,7 @@ use chancery_admin_client::target::{Remote, Scope, Target};
 use chancery_api::chancery::access::v1::GetCallerRequest;
 use chancery_api::chancery::invite::v1::RedeemRequest;
 use chancery_api::chancery::invite::v1::invitations_client::InvitationsClient;
-use chancery_setup::read_invitation;
+use chancery_setup::{Machine, read_invitation};
 
 use super::{Login, client, end_previous, print};
 
@@ -76,6 +76,7 @@ impl Login {
                     .call(invitations.redeem(request(RedeemRequest {
                         token: line.secret,
                         kind: line.kind,
+                        machine_fingerprint: Machine::fingerprint(),
                         ..Default::default()
                     })))
                     .await?;

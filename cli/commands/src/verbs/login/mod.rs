@@ -36,6 +36,7 @@ use chancery_admin_client::target::{Remote, Target, absolute};
 use chancery_admin_client::{input, output, text};
 use chancery_api::chancery::access::v1::{CreateSignInRequest, Provider, SignIn, SignOutRequest};
 use chancery_base::printable;
+use chancery_setup::Machine;
 use chancery_sign_in::userinfo::unverified_claims;
 use clap::Args;
 use zeroize::Zeroizing;
@@ -200,6 +201,7 @@ impl Login {
             token: tokens.id.to_string(),
             access_token: tokens.access.as_deref().cloned(),
             ttl: self.ttl.unwrap_or(0).into(),
+            machine_fingerprint: Machine::fingerprint(),
         }));
         let sign_in = session.call(call).await?;
 

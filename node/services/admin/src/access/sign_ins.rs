@@ -8,7 +8,7 @@ use chancery_admission::gate::LocalGate;
 use chancery_api::chancery::access::v1 as api;
 use chancery_api::chancery::access::v1::sign_ins_server::SignIns;
 use chancery_cluster::state_handle::StateHandle;
-use chancery_common_services::{notice, propagation, status};
+use chancery_common_services::{fingerprint, notice, propagation, status};
 use chancery_grpc_service::grpc_service;
 use chancery_issuance::authority::Issuer;
 use chancery_raft_store::command::{CreateSignIn, EndSignIns};
@@ -211,6 +211,7 @@ impl SignIns for SignInsService {
             token_subject: verified.token_subject,
             address: caller.address().to_string(),
             provider_rules: provider_rules.unwrap_or_default(),
+            machine_fingerprint: fingerprint::accept(&self.state, &asked.machine_fingerprint)?,
             ..SignIn::default()
         };
         let row_key = sign_in.row_key();

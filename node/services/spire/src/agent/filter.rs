@@ -144,6 +144,7 @@ mod tests {
             downstream_keys: Vec::new(),
             name_from_administrator: None,
             earlier_addresses: Vec::new(),
+            machine_fingerprint: Vec::new(),
             lasting_key: Vec::new(),
             presence: 0,
             address: String::new(),
