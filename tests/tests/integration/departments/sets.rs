@@ -196,6 +196,47 @@ fn apply_refuses_an_order_of_identities_that_contradicts_the_file() -> anyhow::R
 }
 
 #[test]
+fn apply_refuses_an_older_entry_that_would_displace_a_first_identity() -> anyhow::Result<()> {
+    let cluster = start(1, "")?;
+    // Each is the parent and the selectors of an entry. The first entry is the older one.
+    let apply = |old: (&str, &str), web: (&str, &str)| {
+        let entry = |name: &str, (parent, selectors): (&str, &str)| {
+            format!(
+                "  - {{name: {name}, spiffe_id: /{name}, parent_id: /{parent}, selectors: [{selectors}]}}\n"
+            )
+        };
+        let text = format!(
+            "set: s\nentries:\n{}{}",
+            entry("old", old),
+            entry("web", web)
+        );
+        anyhow::Ok(format!("apply {} -yes", file(&cluster, &text)?))
+    };
+    let refusal = "receives entry web first would receive this identity first";
+    let web = ("host", "'unix:uid:1'");
+    let narrower = ("host", "'unix:uid:1', 'unix:gid:1'");
+    for (before, after) in [
+        (("host", "'unix:uid:2'"), web),
+        (("host", "'unix:uid:2'"), narrower),
+        (("other", "'unix:uid:1'"), web),
+    ] {
+        cluster.ok(&apply(before, web)?)?;
+        let unchanged = cluster.ok("export")?;
+        cluster.refused(&apply(after, web)?, refusal)?;
+        assert_eq!(cluster.ok("export")?, unchanged);
+    }
+    cluster.ok(&format!("{} -changeFirstIdentity", apply(web, web)?))?;
+
+    // No process gets another first identity from `old` if both entries move together, or if `old` matches fewer.
+    let moved = ("host", "'unix:uid:3'");
+    cluster.ok(&apply(moved, moved)?)?;
+    cluster.ok(&apply(web, web)?)?;
+    cluster.ok(&apply(narrower, web)?)?;
+    cluster.refused(&apply(web, web)?, refusal)?;
+    Ok(())
+}
+
+#[test]
 fn export_then_apply_keeps_the_order_across_sets() -> anyhow::Result<()> {
     let (old, new) = (start(1, "")?, start(1, "")?);
     let apply =

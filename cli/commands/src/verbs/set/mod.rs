@@ -61,6 +61,9 @@ struct PlanFlags {
     /// Takes objects that exist already into the set that declares them
     #[arg(long)]
     adopt: bool,
+    /// Lets a changed entry become the first identity of processes that have another one now
+    #[arg(long = "changeFirstIdentity")]
+    change_first_identity: bool,
     /// Prints every change, not only the first 50 of each action
     #[arg(long)]
     all: bool,

@@ -2,13 +2,14 @@
 //!
 //! Most programs use their first identity, and the cluster puts a new entry after all others. A new entry
 //! above an existing one is either a lost entry that must be first again, or an addition that must not
-//! displace the other. Only the user knows which, so the plan is refused.
+//! displace the other. Only the user knows which, so the plan is refused. The same holds for an older entry
+//! that begins to match a process: it keeps its position, and so displaces that process's first identity.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use chancery_api::chancery::set::v1::object::Object as Message;
 use chancery_api::chancery::set::v1::{Action, Difference, Object};
-use chancery_api::spire::api::types::{Entry, Spiffeid};
+use chancery_api::spire::api::types::{Entry, Selector, Spiffeid};
 use chancery_manifest::{Declared, Problem};
 
 use super::plan::SetPlan;
@@ -25,28 +26,48 @@ pub(super) struct Placed<'m> {
     position: u64,
     /// It is new, or selects other processes than before.
     is_changed: bool,
+    /// Set if it exists, and will reach other processes than it does now.
+    former: Option<Former>,
+}
+
+/// The processes that an entry reaches before the plan is applied.
+enum Former {
+    /// None of those of its declared parent.
+    Nothing,
+    Selectors(Vec<Selector>),
 }
 
 impl<'m> Placed<'m> {
     /// `None` if no process receives the object, or if the cluster records no order.
     pub(super) fn of(declared: &'m Declared, difference: &Difference, now: i64) -> Option<Self> {
         let (entry, position) = (entry_of(&declared.object)?, difference.position?);
-        let parent = path(entry.parent_id.as_ref());
-        let is_for_process = !entry.store_svid
-            && !entry.downstream
-            && parent != "/spire/server"
-            && !parent.starts_with("/spire/platform/")
-            && (entry.expires_at == 0 || entry.expires_at >= now);
         let current = difference.current.as_ref().and_then(entry_of);
-        let selects_others = current.is_some_and(|current| {
-            path(current.parent_id.as_ref()) != parent || selectors(current) != selectors(entry)
+        let former = current.and_then(|current| {
+            let has_moved = path(current.parent_id.as_ref()) != path(entry.parent_id.as_ref());
+            if has_moved || !is_for_process(current, now) {
+                return Some(Former::Nothing);
+            }
+            (selectors(current) != selectors(entry))
+                .then(|| Former::Selectors(current.selectors.clone()))
         });
-        is_for_process.then_some(Self {
+        is_for_process(entry, now).then_some(Self {
             declared,
             entry,
             position,
-            is_changed: position == LAST || selects_others,
+            is_changed: position == LAST || former.is_some(),
+            former,
         })
+    }
+
+    /// Whether a process that it will match has this identity already.
+    fn is_held_by(&self, process: &Selectors<'_>) -> bool {
+        match &self.former {
+            None => self.position != LAST,
+            Some(Former::Nothing) => false,
+            Some(Former::Selectors(needed)) => needed
+                .iter()
+                .all(|one| process.contains(&(one.r#type.as_str(), one.value.as_str()))),
+        }
     }
 
     /// Its key in the order of identities. New entries are created in the order of their file.
@@ -82,6 +103,45 @@ pub(super) fn check(plans: &mut [SetPlan<'_>], problems: &mut Vec<Problem>) {
     }
     if let Some(plan) = plans.first_mut() {
         plan.warnings.extend(warnings);
+    }
+}
+
+/// Refuses the changes by which an existing entry would displace the first identity of a process, in any of the files.
+pub(super) fn check_first_identities(plans: &[SetPlan<'_>], problems: &mut Vec<Problem>) {
+    let all = || plans.iter().flat_map(|plan| &plan.placed);
+    let parents: HashSet<_> = all()
+        .filter(|placed| placed.former.is_some())
+        .map(|placed| path(placed.entry.parent_id.as_ref()))
+        .collect();
+    let mut groups: BTreeMap<_, BTreeMap<_, Vec<_>>> = BTreeMap::new();
+    for placed in all() {
+        let parent = path(placed.entry.parent_id.as_ref());
+        if parents.contains(parent) {
+            let by_selectors = groups.entry(parent).or_default();
+            let same = by_selectors.entry(selectors(placed.entry)).or_default();
+            same.push(placed);
+        }
+    }
+    let mut reported = HashSet::new();
+    for by_selectors in groups.values() {
+        for (process, mut identities) in by_selectors
+            .keys()
+            .zip(identities_of_processes(by_selectors))
+        {
+            identities.sort_unstable_by_key(|placed| placed.rank());
+            if let Some(first) = identities.first().filter(|one| !one.is_held_by(process))
+                && let Some(displaced) = identities.iter().find(|one| one.is_held_by(process))
+                && reported.insert(first.entry.id.as_str())
+            {
+                let (id, displaced_id) = (&first.entry.id, &displaced.entry.id);
+                let message = format!(
+                    "after this change, a process that receives entry {displaced_id} first would receive this identity \
+                     first. If that is right, pass -changeFirstIdentity. To keep {displaced_id} first, list {id} below it, \
+                     run `chancery entry delete -entryID {id}`, and apply again at once"
+                );
+                problems.push(first.declared.problem("", message));
+            }
+        }
     }
 }
 
@@ -127,7 +187,7 @@ fn swapped<'p, 'm>(plans: &'p [SetPlan<'m>]) -> Vec<(&'p Placed<'m>, &'p Placed<
     pairs.into_values().collect()
 }
 
-/// For each set of selectors, the entries that match a process which has exactly those.
+/// For each set of selectors in its order, the entries that match a process which has exactly those.
 fn identities_of_processes<T: Copy>(
     by_selectors: &BTreeMap<Selectors<'_>, Vec<T>>,
 ) -> impl Iterator<Item = Vec<T>> {
@@ -170,6 +230,15 @@ fn swapped_among<'p, 'm>(identities: &[&'p Placed<'m>]) -> Vec<(&'p Placed<'m>, 
         }
     }
     pairs
+}
+
+fn is_for_process(entry: &Entry, now: i64) -> bool {
+    let parent = path(entry.parent_id.as_ref());
+    !entry.store_svid
+        && !entry.downstream
+        && parent != "/spire/server"
+        && !parent.starts_with("/spire/platform/")
+        && (entry.expires_at == 0 || entry.expires_at >= now)
 }
 
 fn entry_of(object: &Object) -> Option<&Entry> {

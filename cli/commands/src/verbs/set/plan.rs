@@ -150,6 +150,9 @@ async fn compare_all<'m>(
     }
     if is_whole {
         order::check(&mut plans, problems);
+        if !flags.change_first_identity {
+            order::check_first_identities(&plans, problems);
+        }
     }
     let changing = plans
         .iter()
