@@ -23,6 +23,11 @@ fn running_copy_of_a_host_is_reported_from_the_next_renewal_until_the_lock() -> 
 }
 
 #[test]
+fn host_from_a_snapshot_is_refused_until_it_is_invited_again() -> anyhow::Result<()> {
+    run("lasting_keys.sh", "restored_snapshot")
+}
+
+#[test]
 fn department_signs_again_after_its_parent_is_restored_to_before_a_taint() -> anyhow::Result<()> {
     run("lasting_keys.sh", "restore_before_a_taint")
 }

@@ -92,6 +92,31 @@ running_copy() {
     eventually lacks host_key_copied at 1 cluster status -output json
 }
 
+# A snapshot is the same as a thief's copy, so it is refused even while no other machine has the host's current key.
+restored_snapshot() {
+    first
+    host 1 db ''
+    eventually test -e db/chancery-agent.data/agent.lasting-key
+    stop db
+    cp -a db snapshot
+    run_agent db
+    eventually is_signed_for db
+    for _ in 1 2; do half_an_hour db; done
+    stop db
+    rm -r db
+    mv snapshot db
+    run_agent db
+    eventually grep 'disk snapshot.*chancery invite host NAME' db.log
+    fails is_signed_for db
+    eventually prints host_key_copied at 1 cluster status -output json
+
+    stop db
+    at 1 invite host db | chancery-agent join -dir db
+    run_agent db
+    eventually verifies_now db
+    eventually lacks host_key_copied at 1 cluster status -output json
+}
+
 is_below() { # a host, a file with one root
     chancery-agent api fetch x509 -socketPath "$1/public/api.sock" -write "$1" &&
         openssl verify -CAfile "$2" -untrusted "$1/svid.0.pem" "$1/svid.0.pem"

@@ -31,7 +31,7 @@ kinds! {
         runbook: "guides/hosts.md#groups";
     HOST_KEY_COPIED: "host_key_copied", Critical,
         meaning: "A machine has presented the lasting key of a host that has renewed its SVID since. So a second machine has a copy of the host's disk, or the disk was set back.",
-        remedy: "Find out which machine that is. If it is not yours, run `chancery lock -host NAME -reason TEXT`: either of the two may be the thief's.",
+        remedy: "Find out which machine that is. If you have restored the host from a snapshot, let it join again with `chancery invite host NAME`. If it is not yours, run `chancery lock -host NAME -reason TEXT`: either of the two may be the thief's.",
         runbook: "runbooks/a-stolen-host.md";
     STOLEN_SERVER: "stolen_server", Critical,
         meaning: "`lock -server` has shut out a server, but its keys are still trusted, because the rotation has to wait.",

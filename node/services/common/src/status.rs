@@ -134,7 +134,8 @@ pub fn refused(refusal: Refusal, subject: &str) -> Status {
              PIN in the HSM and on all servers, then add -pinChanged",
         ),
         Refusal::ReturnKeyUnknown => Status::permission_denied(
-            "the agent cannot return: it was evicted, or this is not its last SVID; attest with a new join token",
+            "the agent cannot return: it was evicted, or this is not its last SVID, as after the restore of a disk snapshot; \
+             let it join again with `chancery invite host NAME`, or attest with a new join token",
         ),
         Refusal::ReturnsOff => Status::permission_denied(
             "the agent cannot return: returns are off; set agents.return_within, or for an enrolled node run `chancery department update -returnWithin`",
