@@ -156,6 +156,7 @@ impl Agent {
             roots: Vec::new(),
         };
         let servers = Servers::new(config.servers.clone(), Some(no_roots), Proxy::of_process()?)?;
+        let servers = servers.with_late_pings();
         servers.set_cluster(store.cluster());
         servers.avoid_stolen_servers(store.members());
         servers.load_stolen_servers(&store);
