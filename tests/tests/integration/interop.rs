@@ -60,6 +60,8 @@ fn cluster(issuance: &str) -> anyhow::Result<(Cluster, tempfile::TempDir)> {
     let cluster = Cluster::start(&Options {
         head: ADMIN,
         extra: &extra,
+        // The recorded answers include an expired entry, which SPIRE had not pruned yet.
+        env: &[("CHANCERY_FAULT_PRUNE_EVERY_MS", "3600000")],
         ..Options::default()
     })?;
     Ok((cluster, dir))
