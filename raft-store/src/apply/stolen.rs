@@ -14,27 +14,20 @@ use crate::model::{
 use crate::store::StoreError;
 use crate::view::Txn;
 
-/// Keeps the thief from deciding about the servers that a rotation holds back.
+/// Keeps the thief from deciding about the servers that a rotation holds back, and from taking its steps by hand.
 pub(super) fn check_caller(txn: &Txn<'_>, actor: Option<&Actor>, command: &Command) -> Verdict {
     // Parts of the server have no method.
     let Some(caller) = actor.filter(|actor| !actor.method.is_empty()) else {
         return Ok(());
     };
-    let is_about_servers = match command {
-        Command::RemoveStolenMember(_)
-        | Command::ReportStolenServer(_)
-        | Command::ChangeMembers(_)
-        | Command::CreateNodeToken(_) => true,
-        Command::CreateInvitation(c) => c.invitation.kind() == Invited::Server,
-        // A command with any reason can force the open rotation, or take its place. Only the leader follows removals.
-        Command::BeginRotation(c) => c.reason() != RotationReason::Removal,
-        _ => false,
-    };
-    if !(is_about_servers || caller.is_local()) || !txn.is_upgraded()? {
+    let is_about_servers = is_about_servers(command);
+    let needs_decider = is_about_servers || changes_authorities(command) || caller.is_local();
+    if !needs_decider || !txn.is_upgraded()? {
         return Ok(());
     }
     let all = txn.rotations()?;
-    // The leader takes the steps of a rotation in the name of its caller, and may be held back itself.
+    // The leader takes the steps of a rotation in the name of its caller, and may be held back itself. A person's own
+    // steps differ from these in the method.
     let is_step = match command {
         Command::BeginRotation(c) if all.owed.as_ref().is_some_and(|owed| owed.begin == *c) => true,
         _ => !is_about_servers && all.open().is_some_and(|open| open.actor.as_ref() == actor),
@@ -44,6 +37,37 @@ pub(super) fn check_caller(txn: &Txn<'_>, actor: Option<&Actor>, command: &Comma
     }
     let members = txn.members()?;
     Ok(all.check_decider(&Vec::from_iter(&members), txn.admin_socket_of, caller)?)
+}
+
+fn is_about_servers(command: &Command) -> bool {
+    match command {
+        Command::RemoveStolenMember(_)
+        | Command::ReportStolenServer(_)
+        | Command::ChangeMembers(_)
+        | Command::CreateNodeToken(_) => true,
+        Command::CreateInvitation(c) => c.invitation.kind() == Invited::Server,
+        // A command with any reason can force the open rotation, or take its place. Only the leader follows removals.
+        Command::BeginRotation(c) => c.reason() != RotationReason::Removal,
+        _ => false,
+    }
+}
+
+/// Whether the command changes which keys sign or are trusted, or which servers have them.
+fn changes_authorities(command: &Command) -> bool {
+    match command {
+        Command::BeginKey(_)
+        | Command::SetSigningRequest(_)
+        | Command::CertifyAuthority(_)
+        | Command::ActivateAuthority(_)
+        | Command::ReplaceAuthority(_)
+        | Command::TaintAuthority(_)
+        | Command::RevokeAuthority(_)
+        | Command::SetAuthorityScope(_)
+        | Command::SetIssuanceMode(_) => true,
+        // Downstream servers must be able to replace the keys that they have published.
+        Command::AppendBundle(c) => c.authorities.iter().any(|key| key.publisher.is_empty()),
+        _ => false,
+    }
 }
 
 /// Call it before a member gets another address for agents.

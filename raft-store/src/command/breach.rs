@@ -174,7 +174,7 @@ impl fmt::Display for Breach {
             ),
             Rule::UnconfirmedServers => format!(
                 "a server is not confirmed since the theft (node {value}), and the thief may have made administrators. So this caller may not confirm, \
-                 lock, add or remove servers, nor start or resume a rotation. {}",
+                 lock, add or remove servers, nor rotate or change authorities. {}",
                 who_decides()
             ),
             Rule::Claim => not_allowed("claim", "-allowClaim", "allowed_claims"),

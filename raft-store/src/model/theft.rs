@@ -136,7 +136,7 @@ impl Rotations {
         }
     }
 
-    /// Checks that a caller of the member `called` may confirm, lock, add or remove servers, and start or resume a rotation.
+    /// Checks that a caller of the member `called` may confirm, lock, add or remove servers, and rotate or change authorities.
     ///
     /// A thief can gain an administrator's rights in many ways, so this names the few callers that are above doubt: root
     /// on a confirmed member, and the sign-in that has reported the theft.

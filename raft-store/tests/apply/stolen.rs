@@ -2,11 +2,12 @@
 
 use chancery_raft_store::Actor;
 use chancery_raft_store::command::{
-    AdmitMember, AnnounceMember, BeginRotation, ChangeMembers, Principal, RemoveMember,
-    RemoveStolenMember, RequestId, Rule, SetHostGroup,
+    AdmitMember, AnnounceMember, AppendBundle, AuthorityName, BeginKey, BeginRotation,
+    ChangeMembers, Principal, RecordAuthority, RemoveMember, RemoveStolenMember, RequestId, Rule,
+    SetAuthorityScope, SetHostGroup, SetIssuanceMode, SetSigningRequest,
 };
 use chancery_raft_store::model::{
-    AuthorityKind, ConfirmedServer, Member, RotationReason, Rotations, TheftReport,
+    AuthorityKind, BundleAuthority, ConfirmedServer, Member, RotationReason, Rotations, TheftReport,
 };
 
 use super::*;
@@ -135,6 +136,75 @@ fn held_back_server_is_confirmed_only_by_root_on_a_confirmed_one() {
         assert_eq!(breach(&mut world, 2, caller("uid:0"), confirm), None);
         assert_eq!(breach(&mut world, 4, caller("uid:0"), other_change()), None);
     }
+}
+
+fn append(publisher: &str) -> Command {
+    let key = BundleAuthority {
+        publisher: publisher.into(),
+        ..BundleAuthority::default()
+    };
+    Command::AppendBundle(AppendBundle {
+        authorities: vec![key],
+    })
+}
+
+#[test]
+fn authorities_during_a_hold_are_changed_only_by_those_who_may_confirm() {
+    let changes = [
+        Command::BeginKey(BeginKey::default()),
+        Command::SetSigningRequest(SetSigningRequest::default()),
+        Command::CertifyAuthority(RecordAuthority::default()),
+        Command::ActivateAuthority(AuthorityName::default()),
+        Command::ReplaceAuthority(AuthorityName::default()),
+        Command::TaintAuthority(AuthorityName::default()),
+        Command::RevokeAuthority(AuthorityName::default()),
+        Command::SetAuthorityScope(SetAuthorityScope::default()),
+        Command::SetIssuanceMode(SetIssuanceMode::default()),
+        append(""),
+    ];
+    let admin = || caller("spiffe://a/admin");
+    for has_begun in [false, true] {
+        let mut world = after_lock(&[1, 2]);
+        if has_begun {
+            let owed = state(&world).0.owed.unwrap();
+            world.ok(Command::BeginRotation(owed.begin));
+        }
+        for command in &changes {
+            for (node, actor, rule) in [
+                (1, admin(), Some(Rule::UnconfirmedServers)),
+                (1, signed_in(2), Some(Rule::UnconfirmedServers)),
+                (4, caller("uid:0"), Some(Rule::HeldBack)),
+                (1, caller("uid:0"), None),
+            ] {
+                let found = breach(&mut world, node, actor, command.clone());
+                assert_eq!(found, rule, "{}", command.name());
+            }
+        }
+        assert_eq!(breach(&mut world, 1, admin(), append("/child")), None);
+    }
+    let mut world = after_lock(&[1, 2, 4]);
+    for command in changes {
+        assert_eq!(breach(&mut world, 1, admin(), command), None);
+    }
+}
+
+#[test]
+fn leader_takes_the_steps_of_a_remote_caller_during_a_hold() {
+    let mut world = super::membership::world(3);
+    let starter = caller("spiffe://a/admin");
+    let begin = BeginRotation {
+        actor: Some(starter.clone()),
+        ..rotation(&world, &[1])
+    };
+    world.ok(Command::BeginRotation(begin));
+    let by_hand = Actor {
+        method: "/a.LocalAuthority/Taint".into(),
+        ..starter.clone()
+    };
+    let taint = Command::TaintAuthority(AuthorityName::default());
+    assert_eq!(breach(&mut world, 1, starter, taint.clone()), None);
+    let refused = breach(&mut world, 1, by_hand, taint);
+    assert_eq!(refused, Some(Rule::UnconfirmedServers));
 }
 
 #[test]

@@ -113,6 +113,8 @@ held_back() {
     eventually prints '-resume ' at 1 rotate -compromised -dryRun
     refuses 'may not confirm' as mallory rotate -resume "$(rotation_id)" -force -wait 0s
     refuses 'may not confirm' as mallory lock -server 1 -reason test
+    refuses 'may not confirm' as mallory localauthority x509 prepare
+    refuses 'may not confirm' as mallory localauthority migrate per-node
     refuses 'may not confirm' as mallory cluster remove 1
     refuses 'may not confirm' as mallory invite server
     as mallory entry create -parentID "$S/host" -spiffeID "$S/web" -selector unix:uid:0

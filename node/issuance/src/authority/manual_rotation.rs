@@ -16,7 +16,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_cluster::time::ClockError;
 use chancery_raft_store::Refusal;
-use chancery_raft_store::command::{AbandonKey, Actor, AuthorityName, Command};
+use chancery_raft_store::command::{AbandonKey, Actor, AuthorityName, Breach, Command};
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, KeyIntent};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
@@ -89,6 +89,9 @@ pub enum StepFailed {
     /// The authority's state does not allow it.
     #[error("the state of the authority does not allow it: {0:?}")]
     Refused(Refusal),
+    /// This caller may not take the step now.
+    #[error("{0}")]
+    Denied(Box<Breach>),
     /// The keys are in a shared token that this node does not have.
     #[error("nodes share the keys, in a key store that this node does not use; ask another node")]
     NoToken,
@@ -242,6 +245,9 @@ impl ManualRotation {
 
     async fn write(&self, command: Command) -> Result<(), StepFailed> {
         let outcome = self.state.propose_for(&self.actor, command).await?;
+        if let Some(breach) = &outcome.breach {
+            return Err(StepFailed::Denied(Box::new(breach.clone())));
+        }
         outcome.accepted().map(drop).map_err(StepFailed::Refused)
     }
 

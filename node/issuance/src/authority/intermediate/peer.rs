@@ -1,7 +1,7 @@
 //! Intermediates for members without the shared token: a member that has the token certifies their
 //! keys. So a learner at another site can sign X.509-SVIDs without an HSM.
 //!
-//! Only members are served, over a connection with their recorded key. The member proves possession
+//! Only members that may receive CA keys are served, over a connection with their recorded key. The member proves possession
 //! of the intermediate's key, for this node and for this authority, which must be active or
 //! prepared. A node serves one request at a time. Both sides check the certificate against the
 //! profile of intermediates, and the signing node writes an audit event.
@@ -27,6 +27,7 @@ use tonic::{Request, Response, Status};
 
 use super::{CertifyError, plan};
 use crate::authority::ca_keys::CaKeys;
+use crate::authority::key_copies::recipient;
 use crate::issue::{Draw, X509Authority};
 
 /// Time limit for a member's answer; then the next one is asked.
@@ -204,11 +205,7 @@ impl CustodyService for Certifier {
         let now = consensus.clock().now_unix_ms().div_euclid(1000);
         let authorities = {
             let directory = self.state.local();
-            if directory.member(from).is_none() {
-                return Err(Status::permission_denied(
-                    "the caller is not a member any more",
-                ));
-            }
+            recipient(&directory, from)?;
             if !self.ca_keys.shares(directory.cluster()) {
                 return Err(Status::failed_precondition(
                     "each node has authorities of its own",

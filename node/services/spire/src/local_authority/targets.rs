@@ -128,6 +128,7 @@ pub(super) fn failed(kind: AuthorityKind, what: &str, error: &StepFailed) -> Sta
     let internal = |why: &str| Status::internal(format!("{what}: {why}"));
     match error {
         StepFailed::Write(error) => chancery_cluster::state_handle::write_failed(error),
+        StepFailed::Denied(breach) => chancery_cluster::state_handle::breach_status(breach),
         StepFailed::Refused(Refusal::AlreadyTainted) if is_key => {
             internal("key is already tainted")
         }
