@@ -5,8 +5,6 @@
 
 mod silence;
 
-use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_api::chancery::watch::v1::watch_client::WatchClient;
@@ -120,7 +118,7 @@ impl<'a> WatchStream<'a> {
     /// Nothing is lost if the future is dropped.
     ///
     /// # Errors
-    /// The node has ended the stream with an error, or is silent, or the connection has failed.
+    /// The node has ended the stream with an error, or the connection has failed.
     pub async fn next(&mut self) -> Result<Option<Update>, Status> {
         if let Some(first) = self.call.first.take() {
             return Ok(Some(first));
@@ -133,11 +131,10 @@ impl<'a> WatchStream<'a> {
                 _ = self.identities.wait_for(|current| *current != identity) => return Ok(None),
                 message = self.call.updates.message() => message,
                 other = &mut self.replacement => {
+                    tracing::info!(silent = %self.address, next = %other, "the server is silent; continuing with one that answers");
                     self.next_address = Some(other);
                     self.replacement = Box::pin(std::future::pending());
-                    let mut status = Status::unavailable(format!("the server at {} is silent", self.address));
-                    status.set_source(Arc::new(io::Error::from(io::ErrorKind::TimedOut)));
-                    return Err(status);
+                    return Ok(None);
                 }
             };
             let message = message.inspect_err(|status| {

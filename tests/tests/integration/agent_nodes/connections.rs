@@ -246,5 +246,8 @@ async fn agent_uses_one_connection_and_leaves_its_node_if_it_hangs() -> anyhow::
     // Twice the guarantee, because other tests share the machine.
     eventually("the new entry", 2 * HANG_MAX, has_entry).await?;
     println!("the entry took {:?}", created.elapsed());
+    let log = host.log();
+    let mut outages = log.lines().filter(|line| line.contains("cannot reach"));
+    ensure!(!outages.any(|line| line.contains("is silent")), "{log}");
     cluster.signal(&nodes[watched].id, CONTINUE)
 }
