@@ -26,13 +26,13 @@ use chancery_client::attest::{self as protocol, Proof};
 use chancery_client::credentials::{KeyAndCsr, Svid};
 use chancery_client::locks::is_host_locked;
 use chancery_client::missed_roots;
-use chancery_client::servers::{Servers, is_temporary};
+use chancery_client::servers::{Servers, is_temporary, is_unreachable};
 use chancery_client::state::{Kept, Keys, MACHINE_NAME, State, Store, is_of_other_machine};
 use chancery_client::tls::Trust;
 use chancery_client::used::Used;
 use chancery_conditions::catalogue::agent::HOST_LOCKED;
 use tokio::time::Instant;
-use tonic::Code;
+use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 pub(crate) use built_in::check_built_in;
@@ -88,8 +88,8 @@ pub(crate) enum AttestError {
     File(String),
     #[error("trust_bundle_url: {0}")]
     Url(String),
-    #[error(transparent)]
-    Failed(#[from] protocol::AttestError),
+    #[error("{}{}", .0, advice(.0))]
+    Failed(protocol::AttestError),
     #[error(
         "no server is trusted: none has a certificate of a CA that this agent trusts; write the \
          output of `chancery bundle show` to the file of trust_bundle_path, or publish it at trust_bundle_url"
@@ -105,6 +105,30 @@ pub(crate) enum AttestError {
     State(#[from] chancery_client::state::StateError),
     #[error("TLS: {0}")]
     Tls(rustls::Error),
+}
+
+/// What to append to the error of a call that has reached no server. Empty for other errors.
+pub(crate) fn address_advice(status: &Status) -> &'static str {
+    match is_unreachable(status) {
+        true => {
+            "; check that the servers run and that this host can reach them. If all have new addresses, \
+             correct `servers` in the agent's configuration and restart the agent"
+        }
+        false => "",
+    }
+}
+
+fn advice(error: &protocol::AttestError) -> &'static str {
+    match error {
+        protocol::AttestError::Call(status) => address_advice(status),
+        _ => "",
+    }
+}
+
+impl From<protocol::AttestError> for AttestError {
+    fn from(error: protocol::AttestError) -> Self {
+        Self::Failed(error)
+    }
 }
 
 impl From<rustls::Error> for AttestError {

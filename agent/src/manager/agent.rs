@@ -41,7 +41,7 @@ use super::arrival::Arrival;
 use super::restart::{Owner, RestartCache, Saved};
 use super::status::LastSync;
 use crate::acceptance::ServerClock;
-use crate::attest::{self, AttestError, Standing, UnknownServers};
+use crate::attest::{self, AttestError, Standing, UnknownServers, address_advice};
 use crate::config::Config;
 use crate::locks::Locks;
 use crate::plugins::{AgentPlugins, OwnCredential};
@@ -58,7 +58,7 @@ const SET_ASIDE_WAIT: Duration = Duration::from_secs(5);
 /// An error between this agent and the cluster. A retry may succeed, unless it is `Fatal`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClusterError {
-    #[error("{}: {} ({:?}){}", .0, .1.message(), .1.code(), clock_advice(.1))]
+    #[error("{}: {} ({:?}){}{}", .0, .1.message(), .1.code(), clock_advice(.1), address_advice(.1))]
     Call(&'static str, Status),
     #[error("cannot return with the last SVID: {} ({:?})", .0.message(), .0.code())]
     ReturnRefused(Status),

@@ -55,7 +55,7 @@ outage() {
     rmdir "$memory/cache" "$memory"
     : >web.log
     run_agent web
-    eventually grep -q 'cannot reach the cluster' web.log
+    eventually grep -q 'cannot reach the cluster.*If all have new addresses' web.log
     serves ''
 }
 

@@ -1,5 +1,7 @@
 //! Sends one call to nodes until one answers.
 
+use std::error::Error;
+use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -33,6 +35,8 @@ pub(super) const SLOW_HEDGE_DELAY: Duration = Duration::from_secs(6);
 pub(super) const ROUNDS: usize = 3;
 /// Range of the pause after the first round.
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
+/// The error of a call that has reached [`CALL`] without any other.
+const NO_ANSWER: &str = "no server answered in time";
 
 /// A request for [`Servers::call`], with its deadline.
 pub fn request<T>(message: T) -> Request<T> {
@@ -93,7 +97,7 @@ impl<'a> Call<'a> {
         let answer = tokio::time::timeout(CALL, self.run(ask)).await;
         // Nodes that did not answer in time are excluded.
         self.exclude_unanswered();
-        let timed_out = || Err(Status::deadline_exceeded("no server answered in time"));
+        let timed_out = || Err(Status::deadline_exceeded(NO_ANSWER));
         answer.unwrap_or_else(|_| self.last.take().map_or_else(timed_out, Err))
     }
 
@@ -289,7 +293,22 @@ impl Drop for NodeCall<'_> {
 
 /// Whether the node sent this status, and not the connection.
 pub fn is_from_server(status: &Status) -> bool {
-    std::error::Error::source(status).is_none()
+    status.source().is_none()
+}
+
+/// Whether nothing has answered at the server's address.
+pub fn is_unreachable(status: &Status) -> bool {
+    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+    let kinds = [
+        ConnectionRefused,
+        HostUnreachable,
+        NetworkUnreachable,
+        TimedOut,
+    ];
+    status.message() == NO_ANSWER
+        || std::iter::successors(status.source(), |&error| error.source())
+            .filter_map(|error| error.downcast_ref::<io::Error>())
+            .any(|error| kinds.contains(&error.kind()))
 }
 
 /// Metadata of an error that is about one department.

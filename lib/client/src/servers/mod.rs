@@ -37,7 +37,7 @@ use tonic::{Code, Status};
 pub use address::Address;
 pub(crate) use call::CALL;
 pub(crate) use call::DEPARTMENT_LIMIT;
-pub use call::{is_from_server, is_of_department, is_temporary, request};
+pub use call::{is_from_server, is_of_department, is_temporary, is_unreachable, request};
 pub(crate) use dial::SILENCE_MAX;
 
 use crate::proxy::Proxy;
