@@ -14,6 +14,7 @@ use chancery_api::chancery::lock::v1::locks_server::LocksServer;
 use chancery_api::chancery::rotation::v1::rotation_server::RotationServer;
 use chancery_api::chancery::settings::v1::settings_server::SettingsServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
+use chancery_common_services::absent_hosts::AbsentHosts;
 use chancery_common_services::rebalance::Rebalance;
 use chancery_invite_services::InvitationsService;
 use chancery_issuance::authority::{Driver, UpstreamTasks};
@@ -163,7 +164,14 @@ impl Api {
             istio: istio.clone(),
             cluster_secret_sha256: parts.node.plan.secret_sha256(),
         };
+        let absent_hosts = AbsentHosts {
+            state: state.clone(),
+            reports: parts.reports.clone(),
+            issuer: issuer.clone(),
+            return_within: config.agents.return_within,
+        };
         let admin = AdminServices {
+            absent_hosts: absent_hosts.clone(),
             driver,
             wrappable_keys: config.keys.are_wrappable(),
             is_passphrase_elsewhere: rotation.settings.is_passphrase_elsewhere,
@@ -206,6 +214,7 @@ impl Api {
             return_within: config.agents.return_within,
         };
         let invitations = InvitationsService {
+            absent_hosts,
             state: state.clone(),
             issuer: issuer.clone(),
             gate: Arc::clone(&gate),

@@ -64,6 +64,33 @@ compromised() {
     eventually serves later
 }
 
+# Each server has a root of its own, and the host knows only that of node 1.
+replaced() {
+    echo 'issuance.authority_scope = "per-node"' >>extra
+    first
+    host 1 web ''
+    eventually prints 'chancery-[0-9]' at 1 host list -output json
+    stop web
+    # Times of renewals are in whole seconds.
+    local stopped
+    stopped=$(date +%s)
+    eventually is_after "$stopped"
+    at 1 invite server | set_up 2 join
+    start 2
+    eventually refuses 'could not return: web\..*add -force' at 1 cluster replace 1 2
+    refuses 'could not return: web\..*cluster replace -force 1' at 1 invite server -replaces 1 -force
+
+    run_agent web
+    eventually serves_with_roots web 2
+    eventually at 1 cluster replace 1 2
+    eventually lacks '^1 ' at 2 cluster members
+    eventually is_signed_for web
+}
+is_after() { [ "$(date +%s)" -gt "$1" ]; }
+serves_with_roots() {
+    chancery-agent api fetch x509 -socketPath "$1/public/api.sock" -write "$1" && [ "$(grep -c BEGIN "$1/bundle.0.pem")" = "$2" ]
+}
+
 department() {
     first
     at 1 invite department shop -sharedTrustDomain | set_up 2 join

@@ -608,7 +608,7 @@ impl Issuer {
     }
 
     /// Lifetime of agents' SVIDs in seconds.
-    pub(super) fn agent_ttl(&self) -> i64 {
+    pub fn agent_ttl(&self) -> i64 {
         self.inner.lifetimes.load().agent
     }
 

@@ -25,6 +25,7 @@ use chancery_raft_store::command::{
     SetClock, SetIssuanceMode,
 };
 
+use chancery_common_services::absent_hosts::AbsentHosts;
 use chancery_common_services::status;
 use chancery_raft_store::model::{
     AuthorityKind, AuthorityScope, IssuanceMode, NodeToken as TokenRecord,
@@ -51,6 +52,7 @@ pub(crate) struct ClusterService {
     pub(crate) this: Arc<dyn SelfStatus>,
     pub(crate) token: Option<Arc<ReconnectingSigner>>,
     pub(crate) finder: MemberFinder,
+    pub(crate) absent_hosts: AbsentHosts,
     pub(crate) wrappable_keys: bool,
     pub(crate) is_passphrase_elsewhere: bool,
 }
@@ -259,6 +261,7 @@ impl Cluster for ClusterService {
                 "learner and replaces cannot be combined: a replacement gets the role of the node that it replaces",
             ));
         }
+        self.absent_hosts.check_replacement(replaces).await?;
         let secret = Zeroizing::new(random::<SECRET_BYTES>().to_vec());
         let command = CreateNodeToken {
             token: Some(TokenRecord {
@@ -342,6 +345,9 @@ impl Cluster for ClusterService {
         }
         if !named.is_empty() {
             self.check_majority(&change)?;
+            if !request.force {
+                self.absent_hosts.check_removal(&change.remove).await?;
+            }
             let outcome = self
                 .state
                 .write(permit.actor(), Command::ChangeMembers(change.clone()))

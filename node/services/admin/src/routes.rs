@@ -27,6 +27,7 @@ use chancery_audit::Reader;
 use chancery_cluster::addresses::MemberFinder;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::SelfStatus;
+use chancery_common_services::absent_hosts::AbsentHosts;
 use chancery_common_services::rebalance::Rebalance;
 use chancery_department::meter::Meter;
 use chancery_hsm::ReconnectingSigner;
@@ -103,6 +104,8 @@ pub struct AdminServices {
     pub token: Option<Arc<ReconnectingSigner>>,
     /// Connects to members whose address has changed.
     pub finder: MemberFinder,
+    /// Finds the offline hosts that need a server.
+    pub absent_hosts: AbsentHosts,
     /// When this node last wrote a backup.
     pub last_backup: LastBackup,
     /// Serves the OIDC documents.
@@ -140,6 +143,7 @@ impl AdminServices {
                 this: self.this.clone(),
                 token: self.token.clone(),
                 finder: self.finder.clone(),
+                absent_hosts: self.absent_hosts.clone(),
             }))
             .with(RolesServer::new(RolesService {
                 state: self.state.clone(),

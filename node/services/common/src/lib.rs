@@ -11,6 +11,7 @@
 //! Authentication is in `chancery_transport`, authorization in `chancery_admission`, signing in
 //! `chancery_issuance`.
 
+pub mod absent_hosts;
 pub mod batch;
 pub mod cluster_id;
 pub mod dependents;

@@ -60,6 +60,14 @@ impl InvitationsService {
             _ => "the department".to_owned(),
         };
         self.check_person(permit, &invitation)?;
+        // Only those who may remove servers learn the names of hosts.
+        if permit
+            .rights()
+            .is_none_or(|(rights, _)| rights.everywhere(Right::Administer))
+        {
+            let replaced = invitation.replaces;
+            self.absent_hosts.check_replacement(replaced).await?;
+        }
         let ttl = within("ttl", request.ttl, HOUR, 7 * DAY)
             .map_err(Status::invalid_argument)?
             .into();

@@ -16,6 +16,7 @@ use chancery_admission::gate::LocalGate;
 use chancery_api::chancery::invite::v1 as api;
 use chancery_api::chancery::invite::v1::invitations_server::Invitations;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_common_services::absent_hosts::AbsentHosts;
 use chancery_common_services::{notice, sight, status};
 use chancery_grpc_service::grpc_service;
 use chancery_issuance::authority::Issuer;
@@ -46,6 +47,8 @@ pub struct InvitationsService {
     pub bundle_sync_seconds: u32,
     /// `agents.return_within` in seconds.
     pub return_within: u32,
+    /// Finds the offline hosts that need a server.
+    pub absent_hosts: AbsentHosts,
 }
 
 #[grpc_service]

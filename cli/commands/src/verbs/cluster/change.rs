@@ -71,6 +71,9 @@ pub(crate) struct Remove {
     /// States that its disk is destroyed, so that its copies of the CA keys need no rotation
     #[arg(long = "diskDestroyed")]
     disk_destroyed: bool,
+    /// Continues even if offline hosts then need a new trust bundle
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     change: Change,
 }
@@ -90,6 +93,9 @@ pub(crate) struct Replace {
     /// States that the old server's disk is destroyed, so that its copies of the CA keys need no rotation
     #[arg(long = "diskDestroyed")]
     disk_destroyed: bool,
+    /// Continues even if offline hosts then need a new trust bundle
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     change: Change,
 }
@@ -121,6 +127,7 @@ impl Remove {
         let change = ChangeMembersRequest {
             remove: self.nodes,
             disk_destroyed: self.disk_destroyed,
+            force: self.force,
             allow_even: self.allow_even,
             ..ChangeMembersRequest::default()
         };
@@ -149,6 +156,7 @@ impl Replace {
                 // The number of voters stays the same.
                 allow_even: true,
                 disk_destroyed: self.disk_destroyed,
+                force: self.force,
             };
             carry_out(session, &mut client, change, self.change.wait).await
         })
