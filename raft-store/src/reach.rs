@@ -21,6 +21,7 @@ use crate::apply::token_of_agent;
 use crate::command::{Breach, Rule};
 use crate::directory::SERVER_PATH;
 use crate::model::{Agent, Department, Entry, Selector};
+use crate::view::Lookup;
 
 /// Work that one search may do, for all entries together. Reading one entry counts as 1.
 const WORK_MAX: usize = 500_000;
@@ -95,6 +96,29 @@ impl ReachSearch {
         let Ok(shared) = self.shared_above(directory, department, entry);
         // `check` reports why the search has ended early.
         check_confined(department, entry, &shared.unwrap_or_default())
+    }
+
+    /// Checks that an entry from before feature level 25 does not give a host's name to other hosts. Editors could
+    /// write such entries then. A later one is an administrator's.
+    pub fn check_host_name(&mut self, directory: &Directory, entry: &Entry) -> Result<(), Breach> {
+        let path = entry.spiffe_path.as_str();
+        if entry.position.is_some()
+            || entry.names_hosts()
+            || entry.parent_path.as_str() == path
+            || directory.is_absent(Lookup::HostNames(path))
+        {
+            return Ok(());
+        }
+        let is_of_other_host = directory.entries_named(path).any(|name| {
+            self.work += 1;
+            name.names_hosts() && name.parent_path != entry.parent_path
+        });
+        match directory.departments().of_path(path) {
+            Some(department) if is_of_other_host => {
+                Err(Breach::new(Rule::HostName, &department.name, path, ""))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether a caller that holds the state's lock should release it, and then [resume](Self::resume).

@@ -137,9 +137,10 @@ impl Scan {
             // The entry of a join token names a host, and matches no process.
             if of_path.is_some() && !entry.is_join_token_alias(&directory.cluster().trust_domain) {
                 let reach = search.check(directory, entry);
-                self.other_hosts.note("entry", &entry.id, reach);
                 let confined = search.check_confined(directory, entry);
                 self.unconfined.note("entry", &entry.id, confined);
+                let reach = reach.and_then(|()| search.check_host_name(directory, entry));
+                self.other_hosts.note("entry", &entry.id, reach);
             }
             if search.is_long() {
                 break;
@@ -190,6 +191,7 @@ impl Findings {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use chancery_raft_store::directory::SERVER_PATH;
     use chancery_raft_store::model::{Department, Entry};
     use prost::Message as _;
 
@@ -230,6 +232,47 @@ mod tests {
         assert!(text(scan.unconfined).ends_with("(2 in all: entry direct, entry indirect)"));
         assert!(text(scan.other_namespaces).ends_with("prod (1 in all: entry mesh)"));
         assert_eq!(text(scan.other_hosts), "");
+    }
+
+    #[test]
+    fn scan_older_entry_with_the_name_of_another_host_names_it() {
+        let department = Department {
+            name: "pay".into(),
+            prefix: "/pay".into(),
+            ..Department::default()
+        };
+        let mut directory = Directory::default();
+        let (key, row) = (Table::Departments.key(b"pay"), department.encode_to_vec());
+        directory.absorb_row(&key, Some(&row)).unwrap();
+        for (sequence, id, parent, path) in [
+            (1, "name", SERVER_PATH, "/pay/vault"),
+            (2, "other-name", SERVER_PATH, "/pay/till"),
+            (3, "own-host", "/pay/vault", "/pay/vault"),
+            (4, "workload", "/pay/till", "/pay/web"),
+            (5, "older", "/pay/till", "/pay/vault"),
+            (6, "newer", "/pay/till", "/pay/vault"),
+        ] {
+            let entry = Entry {
+                id: id.into(),
+                sequence,
+                parent_path: parent.into(),
+                spiffe_path: path.into(),
+                position: (id == "newer").then(|| sequence.into()),
+                ..Entry::default()
+            };
+            let key = Table::Entries.key(id.as_bytes());
+            directory
+                .absorb_row(&key, Some(&entry.encode_to_vec()))
+                .unwrap();
+        }
+        let mut scan = Scan::default();
+        while scan.advance(&directory) {}
+        let text = String::from_iter(scan.other_hosts.causes().map(|(_, cause)| cause));
+        assert!(
+            text.starts_with("/pay/vault is the name of a host"),
+            "{text}"
+        );
+        assert!(text.ends_with("(1 in all: entry older)"), "{text}");
     }
 
     #[test]

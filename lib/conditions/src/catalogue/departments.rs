@@ -22,8 +22,8 @@ kinds! {
         remedy: "Delete the other entries, or give the rights to an ID outside all departments.",
         runbook: "guides/departments.md#roles";
     ENTRY_REACHES_OTHER_HOSTS: "entry_reaches_other_hosts", Critical,
-        meaning: "An entry of a department reaches shared hosts although it lacks a required selector, or reaches hosts that the department may not use through one of the department's IDs. Other teams' processes may receive its SVID.",
-        remedy: "As a cluster administrator, add the selector to the entry, give it another parent, or delete it. If the department should use these hosts, run `chancery department update NAME -allowParent PATH -requireSelector SELECTOR`.",
+        meaning: "An entry of a department reaches shared hosts although it lacks a required selector, or reaches hosts that the department may not use through one of the department's IDs. Other teams' processes may receive its SVID. Or an entry from before feature level 25 has a host's name as its SPIFFE ID, and so brings that host's identities to other hosts.",
+        remedy: "As a cluster administrator, add the selector to the entry, give it another parent or SPIFFE ID, or delete it. If the department should use these hosts, run `chancery department update NAME -allowParent PATH -requireSelector SELECTOR`.",
         runbook: "guides/departments.md#indirect-parents";
     DEPARTMENT_UNCONFINED: "department_unconfined", Critical,
         meaning: "A department shares hosts without a required selector, so its entries there can match other teams' processes. These entries keep working, but its editors cannot add any.",
