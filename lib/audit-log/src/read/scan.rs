@@ -11,7 +11,7 @@ use super::{Change, Filter, Match, Page, Position, Record, Start};
 use crate::bundle::{Frame, frames};
 use crate::event::Head;
 use crate::extract::{Extract, Extracts};
-use crate::index::Key;
+use crate::index::{Key, Stamp};
 use crate::layout::{SegmentDir, segments};
 use crate::merkle::WIDTH;
 use crate::{Checkpoint, Index, LogName, Origin, SegmentName, Timestamp, Writer};
@@ -240,6 +240,10 @@ impl Scan<'_> {
             if !self.read_bundle(dir, at, signed, &mut bundle)? {
                 at.index = (number + 1) * WIDTH;
                 self.page.next = Some(at);
+                if self.began.elapsed() >= PAGE_TIME {
+                    self.page.has_more = true;
+                    return Ok(());
+                }
                 continue;
             }
             self.warn_of_lost(&bundle);
@@ -280,21 +284,25 @@ impl Scan<'_> {
         bundle: &mut Vec<u8>,
     ) -> io::Result<bool> {
         let number = at.index / WIDTH;
-        let place = (at.segment, number);
-        let known = self
+        let stamp =
+            || std::fs::metadata(dir.bundle_path(number, WIDTH)).map(|file| Stamp::of(&file));
+        // The stamp is taken first, so a change during the read makes the new filter invalid.
+        let indexed = self
             .index
             .as_ref()
-            .and_then(|(index, keys)| index.may_have(place, keys));
+            .and_then(|index| Some((index, stamp().ok()?)));
+        let Some(((index, keys), stamp)) = indexed else {
+            return dir.read_bundle(number, bundle).map(|_| true);
+        };
+        let place = (at.segment, number);
+        let known = index.may_have(place, stamp, keys);
         if known == Some(false) {
             return Ok(false);
         }
+        let may_add = known.is_none() && number < signed / WIDTH && index.is_settled(stamp);
         dir.read_bundle(number, bundle)?;
-        if let Some((index, _)) = &self.index
-            && known.is_none()
-            && number < signed / WIDTH
-            && frames(bundle).take_while(|frame| frame.is_intact).count() as u64 == WIDTH
-        {
-            index.add(place, bundle);
+        if may_add && frames(bundle).take_while(|frame| frame.is_intact).count() as u64 == WIDTH {
+            index.add(place, stamp, bundle);
         }
         Ok(true)
     }

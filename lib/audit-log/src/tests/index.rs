@@ -5,6 +5,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::Index;
+use crate::index::{Key, Stamp};
 use crate::merkle::WIDTH;
 use crate::read::{Match, indexed_page};
 
@@ -43,20 +44,69 @@ fn write(home: &Home, events: &Events) -> Arc<Index> {
 fn search_reads_only_the_bundle_with_the_value_and_the_last_one() {
     let home = Home::new();
     let of_writer = write(&home, &svids(1..3_000));
-    let after_restart = Index::default();
+    let after_restart = Index::settled_after(0);
     let (found, _) = search(&home, &of_id("none"), Some(&after_restart));
     assert!(found.is_empty());
-    // A search that reads one of these ends with a warning.
-    for number in (1..11).filter(|number| *number != 7) {
-        std::fs::write(home.segments()[0].bundle_path(number, WIDTH), "").unwrap();
-    }
+    let segment = segments(&home.path().join("admin")).unwrap()[0];
     for index in [&*of_writer, &after_restart] {
         for number in [7 * WIDTH, 8 * WIDTH - 1, 2_999] {
-            let filter = of_id(&format!("spiffe://a.org/w/{number}"));
-            let (records, warnings) = search(&home, &filter, Some(index));
+            let id = format!("spiffe://a.org/w/{number}");
+            let is_read = |bundle: &u64| {
+                let path = home.segments()[0].bundle_path(*bundle, WIDTH);
+                let stamp = Stamp::of(&std::fs::metadata(path).unwrap());
+                index.may_have((segment, *bundle), stamp, &[Key::of(&id)]) != Some(false)
+            };
+            assert!((0..11).filter(is_read).eq((number < 2_999).then_some(7)));
+            let (records, warnings) = search(&home, &of_id(&id), Some(index));
             assert!(records.iter().map(|record| record.index).eq([number]));
             assert_eq!(warnings, [""; 0]);
         }
+    }
+}
+
+#[test]
+fn search_after_any_change_of_a_file_finds_the_same_as_without_an_index() {
+    let changes: [fn(&Path, &[u8]); 6] = [
+        |path, other| std::fs::write(path, other).unwrap(),
+        |path, other| {
+            let new = path.with_extension("new");
+            std::fs::write(&new, other).unwrap();
+            std::fs::rename(new, path).unwrap();
+        },
+        |path, other| std::fs::write(path, &other[..other.len() / 2]).unwrap(),
+        |path, other| std::fs::write(path, [other, other].concat()).unwrap(),
+        |path, _| std::fs::write(path, "").unwrap(),
+        |path, _| std::fs::remove_file(path).unwrap(),
+    ];
+    let home = Home::new();
+    let of_writer = write(&home, &svids(1..601));
+    let of_reader = Index::settled_after(0);
+    let path = home.segments()[0].bundle_path(1, WIDTH);
+    let original = std::fs::read(&path).unwrap();
+    let mut other = original.clone();
+    let at = memchr::memmem::find(&other, b"w/300").unwrap();
+    other[at] = b'x';
+    let is_as_without_index = |index: &Index| {
+        ["w/300", "x/300"].iter().all(|path| {
+            let filter = of_id(&format!("spiffe://a.org/{path}"));
+            search(&home, &filter, Some(index)) == search(&home, &filter, None)
+        })
+    };
+    // The test is faster than the file system's clock, so each version gets a time of its own.
+    let mut time = std::time::UNIX_EPOCH;
+    let mut check = |what: &str| {
+        time += Duration::from_secs(1);
+        if let Ok(file) = std::fs::File::open(&path) {
+            file.set_modified(time).unwrap();
+        }
+        assert!(is_as_without_index(&of_writer), "{what}");
+        assert!(is_as_without_index(&of_reader), "{what}");
+    };
+    for (number, change) in changes.iter().enumerate() {
+        change(&path, &other);
+        check(&format!("change {number}"));
+        std::fs::write(&path, &original).unwrap();
+        check(&format!("the repair of change {number}"));
     }
 }
 
@@ -78,7 +128,7 @@ fn search_finds_prefixes_and_lost_events_in_indexed_bundles() {
 
 #[test]
 fn search_does_not_index_a_damaged_bundle() {
-    let (home, index) = (Home::with_segments(1), Index::default());
+    let (home, index) = (Home::with_segments(1), Index::settled_after(0));
     let (path, filter) = (
         home.segments()[0].bundle_path(1, WIDTH),
         of_id("spiffe://a.org/w/500"),

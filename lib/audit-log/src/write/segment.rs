@@ -11,6 +11,7 @@ use chancery_base::replace_file;
 use super::files::{self, Unsynced};
 use crate::checkpoint::encode_hash;
 use crate::event::Link;
+use crate::index::Stamp;
 use crate::layout::SegmentDir;
 use crate::merkle::{Hash, Tile, Tree, WIDTH, leaf_hash};
 use crate::{Checkpoint, Events, Index, Origin, SigningKey, Timestamp, bundle};
@@ -126,9 +127,15 @@ impl Segment {
     pub(super) fn push(&mut self, hash: Hash) {
         self.unwritten.extend(self.tree.push(hash));
         if self.tree.size().is_multiple_of(WIDTH) {
-            if let Some(index) = &self.index {
+            if let Some(index) = &self.index
+                && let Some(Ok(file)) = self.file.as_ref().map(File::metadata)
+            {
                 let number = self.tree.size() / WIDTH - 1;
-                index.add((self.origin.segment, number), &self.bundle);
+                index.add(
+                    (self.origin.segment, number),
+                    Stamp::of(&file),
+                    &self.bundle,
+                );
             }
             self.full_bytes += self.bundle.len() as u64;
             self.bundle.clear();
