@@ -37,8 +37,6 @@ const PROMPT_EVERY: u32 = 20;
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Time limit of a read-index request to the leader: one more round trip.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Callers wait for an election if a quorum was reached within this time.
-const LEADER_KNOWN: Duration = Duration::from_secs(5);
 /// Time limit for applying the log up to the read index.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node is busy if this many callers shared its last barrier.
@@ -248,7 +246,7 @@ impl Barriers {
                             .lock()
                             .unwrap_or_else(PoisonError::into_inner),
                     );
-                    if !self.consensus.had_quorum_within(LEADER_KNOWN) {
+                    if !self.consensus.expects_leader() {
                         for caller in callers.drain(..) {
                             // The caller may have stopped waiting.
                             let _ = caller.send(Err(error.clone()));

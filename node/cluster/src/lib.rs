@@ -428,6 +428,15 @@ impl Consensus {
         self.since_quorum().is_some_and(|age| age <= limit)
     }
 
+    /// Whether callers should wait for an election. After a long time without a quorum they should not, unless this
+    /// process was suspended in that time and has not tried yet.
+    fn expects_leader(&self) -> bool {
+        const LEADER_KNOWN: Duration = Duration::from_secs(5);
+        self.since_quorum().is_some_and(|age| {
+            age <= LEADER_KNOWN || !self.inner.quorum_loss.has_outlasted_election()
+        })
+    }
+
     /// Returns when no quorum has been reached for `limit`.
     async fn quorum_lost_for(&self, limit: Duration) {
         // Every write waits for this, and a short timer would wake another thread.

@@ -25,8 +25,6 @@ use super::{Consensus, Leadership};
 
 /// How long a write waits for an election if a leader was known shortly before.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
-/// A write waits for an election only if a quorum was reached within this time.
-const LEADER_KNOWN: Duration = Duration::from_secs(5);
 /// Batches that may be under way at the same time. Later proposals collect in the next one.
 const BATCHES_MAX: usize = 2;
 /// Pause before a retry at the same leader.
@@ -204,7 +202,7 @@ impl Proposer {
                 Some((leadership, since)) if leadership == seen => since,
                 _ => Instant::now(),
             };
-            let give_up = if self.consensus.had_quorum_within(LEADER_KNOWN) {
+            let give_up = if self.consensus.expects_leader() {
                 deadline.min(since + ELECTION_WAIT)
             } else {
                 // There has been no leader for a while: do not make callers wait.

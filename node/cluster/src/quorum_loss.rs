@@ -1,7 +1,9 @@
 //! Decides when a node knows that it has no quorum, from the results of its read-index requests.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use chancery_base::lock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -10,33 +12,66 @@ const FAILING_FOR: Duration = Duration::from_secs(2);
 /// The least time after the first failure. The request of a suspended process times out when the
 /// process continues, although the quorum may be there.
 const RETRY_FOR: Duration = Duration::from_millis(500);
+/// A process that runs has the result of its next request sooner than this.
+const SUSPENDED_AFTER: Duration = Duration::from_secs(3);
 
-/// The time from which the quorum counts as lost, unless a request succeeds. Cheap to clone.
+/// Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct QuorumLoss(watch::Sender<Option<Instant>>);
+pub(super) struct QuorumLoss {
+    /// The time from which the quorum counts as lost, unless a request succeeds.
+    from: watch::Sender<Option<Instant>>,
+    failures: Arc<Mutex<Option<Failures>>>,
+}
+
+/// The failures since the last success, or since the process was last suspended.
+#[derive(Clone, Copy)]
+struct Failures {
+    first: Instant,
+    last: Instant,
+}
+
+impl Failures {
+    fn are_current(&self) -> bool {
+        self.last.elapsed() < SUSPENDED_AFTER
+    }
+}
 
 impl QuorumLoss {
     pub(super) fn record_success(&self) {
-        self.0.send_if_modified(|from| from.take().is_some());
+        self.from.send_if_modified(|from| from.take().is_some());
+        *lock(&self.failures) = None;
     }
 
     /// Records a request that has failed after the time `took`.
     pub(super) fn record_failure(&self, took: Duration) {
         let left = FAILING_FOR.saturating_sub(took).max(RETRY_FOR);
-        self.0.send_if_modified(|from| {
+        self.from.send_if_modified(|from| {
             let is_first = from.is_none();
             from.get_or_insert(Instant::now() + left);
             is_first
         });
+        let mut failures = lock(&self.failures);
+        let last = Instant::now();
+        let earlier = failures.filter(Failures::are_current);
+        let first = earlier.map_or(last, |earlier| earlier.first);
+        *failures = Some(Failures { first, last });
+    }
+
+    /// Whether requests have failed for longer than an election takes, while this process ran.
+    pub(super) fn has_outlasted_election(&self) -> bool {
+        let failures = lock(&self.failures).filter(Failures::are_current);
+        failures.is_some_and(|failures| failures.first.elapsed() >= FAILING_FOR)
     }
 
     pub(super) fn is_known(&self) -> bool {
-        self.0.borrow().is_some_and(|from| from <= Instant::now())
+        self.from
+            .borrow()
+            .is_some_and(|from| from <= Instant::now())
     }
 
     /// Returns when the quorum counts as lost.
     pub(super) async fn known(&self) {
-        let mut changes = self.0.subscribe();
+        let mut changes = self.from.subscribe();
         loop {
             let from = *changes.borrow_and_update();
             // `self` keeps the sender, so waiting cannot fail.
@@ -71,6 +106,21 @@ mod tests {
         assert_eq!(known_after(&loss).await, Some(Duration::ZERO));
         loss.record_success();
         assert_eq!(known_after(&loss).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn has_outlasted_election_does_not_count_a_suspension() {
+        let loss = QuorumLoss::default();
+        for _ in 0..2 {
+            assert!(!loss.has_outlasted_election());
+            for _ in 0..2 {
+                loss.record_failure(MINUTE);
+                assert!(!loss.has_outlasted_election());
+                tokio::time::advance(FAILING_FOR / 2).await;
+            }
+            assert!(loss.has_outlasted_election());
+            tokio::time::advance(MINUTE).await;
+        }
     }
 
     #[tokio::test(start_paused = true)]

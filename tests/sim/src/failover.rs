@@ -55,6 +55,8 @@ pub enum Leader {
     Busy,
     /// It is behind a firewall, and hands over while so many followers are down that none can be elected.
     HandsOverInVain,
+    /// It is suspended for ten seconds together with all others, and so is not replaced meanwhile.
+    FrozenWithAll,
 }
 
 /// Runs it on a new cluster.
@@ -116,6 +118,11 @@ pub async fn run(world: &Arc<World>, founders: u64, scenario: Scenario) -> Resul
             world.write(leader, create_entry("after"), LIMIT).await?;
             return end(leader);
         }
+        Leader::FrozenWithAll => {
+            write_after_freeze(world, leader).await?;
+            write_after_freeze(world, follower).await?;
+            return end(follower);
+        }
         Leader::Busy => {
             for number in 0..10 {
                 // Each needs a write of its own to the slow disks.
@@ -140,6 +147,26 @@ pub async fn run(world: &Arc<World>, founders: u64, scenario: Scenario) -> Resul
         world.write(follower, create_entry("after"), LIMIT).await?;
     }
     end(follower)
+}
+
+/// The first attempt must succeed.
+async fn write_after_freeze(world: &World, id: u64) -> Result<(), Stuck> {
+    let node = world.running(id);
+    let node = node.ok_or_else(|| Stuck(format!("node {id} does not run")))?;
+    let pause_all = |is_paused| {
+        for one in world.up().into_iter().filter_map(|id| world.running(id)) {
+            world.executor().pause(one.group, is_paused);
+        }
+    };
+    pause_all(true);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    pause_all(false);
+    let (group, entry) = (node.group, create_entry(&format!("after-{id}")));
+    let write = async move { node.proposer.propose(entry, LIMIT).await };
+    match world.within(group, write).await {
+        Some(Ok(_)) => Ok(()),
+        other => Err(Stuck(format!("the write on node {id}: {other:?}"))),
+    }
 }
 
 /// A follower that was rejected earlier must refuse its vote to the next one, although it gave up its lease.

@@ -104,6 +104,20 @@ fn leader_among_equally_slow_disks_stays() {
 }
 
 #[test]
+fn write_after_a_freeze_of_all_nodes_waits_for_a_leader() {
+    let scenario = Scenario {
+        slow: Slow::All,
+        write_ms: (0, 2),
+        leader: Leader::FrozenWithAll,
+        waits_for_clocks: true,
+    };
+    for seed in 1..=4 {
+        let report = run_failover(seed, scenario).expect("a runtime and a directory for the run");
+        assert!(report.outcome.is_ok(), "seed {seed}: {:?}", report.outcome);
+    }
+}
+
+#[test]
 fn hand_over_that_no_follower_can_win_ends_with_a_leader() {
     let scenario = Scenario {
         slow: Slow::All,
