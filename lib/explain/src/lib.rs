@@ -10,4 +10,6 @@ mod typo;
 
 pub use self::ranking::{Candidate, Obstacle, Ranking, has_identity};
 pub use self::report::{shell_word, text};
-pub use self::selectors::{Subject, is_secret, unknown_type, warnings, without_secrets};
+pub use self::selectors::{
+    Subject, exclusive_key, is_secret, unknown_type, warnings, without_secrets,
+};

@@ -34,7 +34,8 @@ const X509POP_KEYS: [&str; 4] = ["subject:cn:", "ca:fingerprint:", "serialnumber
 const UNIT_TYPES: &str = "service scope slice socket mount swap";
 /// Keys of which a process has one value.
 const SINGLE_KEYS: &str = "unix:uid unix:user unix:gid unix:group unix:path unix:sha256 k8s:ns k8s:sa \
-    k8s:container-name k8s:node-name k8s:pod-uid k8s:pod-name systemd:id";
+    k8s:container-name k8s:node-name k8s:pod-uid k8s:pod-name k8s:pod-image-count k8s:pod-init-image-count \
+    systemd:id systemd:fragment_path docker:image_id docker:image_config_digest";
 /// Keys whose values may have any character.
 const FREE_KEYS: &str = "docker:label docker:env";
 
@@ -57,6 +58,27 @@ pub fn warnings(selectors: &[String], subject: Subject) -> Vec<String> {
         warnings.extend(cause.map(|cause| format!("selector {shown:?} can never match: {cause}")));
     }
     warnings
+}
+
+/// The beginning of a selector by which it excludes others: no process has two selectors with the same result. That is
+/// the whole selector if a process can have several of its kind, or if a plugin reports it.
+#[must_use]
+pub fn exclusive_key(selector: &str) -> &str {
+    let key = key_of(selector);
+    let value = selector.get(key.len() + 1..).unwrap_or_default();
+    let with_name = |separator: char| {
+        let end = value.find(separator);
+        end.map_or(selector, |end| &selector[..key.len() + 1 + end])
+    };
+    let is_digest = || value.contains("sha256:") || value.bytes().all(|b| b.is_ascii_hexdigit());
+    match key {
+        "docker:label" | "k8s:pod-label" | "k8s:ns-label" => with_name(':'),
+        "docker:env" => with_name('='),
+        // A container has this selector twice: with the name of its image, and with its digest.
+        "k8s:container-image" if !is_digest() => key,
+        _ if has(SINGLE_KEYS, key) => key,
+        _ => selector,
+    }
 }
 
 /// The warning for a selector whose type no built-in attestor has.
@@ -217,6 +239,30 @@ mod tests {
         assert!(
             of(&["unix:uid:1", "unix:uid:2"], Subject::Workload).contains("one entry for each")
         );
+    }
+
+    #[test]
+    fn exclusive_key_is_equal_if_no_process_has_both() {
+        for (kind, a, b, excludes) in [
+            ("unix", "uid:1", "uid:2", true),
+            ("unix", "uid:1", "gid:2", false),
+            ("unix", "supplementary_gid:1", "supplementary_gid:2", false),
+            ("k8s", "pod-label:app:web", "pod-label:app:db", true),
+            ("k8s", "pod-label:app:web", "pod-label:tier:db", false),
+            ("k8s", "container-image:web:1", "container-image:db:1", true),
+            (
+                "k8s",
+                "container-image:web:1",
+                "container-image:web@sha256:01",
+                false,
+            ),
+            ("docker", "env:A=1:2", "env:A=2", true),
+            ("docker", "env:A=1", "env:B=1", false),
+            ("plugin", "uid:1", "uid:2", false),
+        ] {
+            let [a, b] = [a, b].map(|value| format!("{kind}:{value}"));
+            assert_eq!(exclusive_key(&a) == exclusive_key(&b), excludes, "{a} {b}");
+        }
     }
 
     #[test]

@@ -233,6 +233,18 @@ fn apply_refuses_an_older_entry_that_would_displace_a_first_identity() -> anyhow
     cluster.ok(&apply(web, web)?)?;
     cluster.ok(&apply(narrower, web)?)?;
     cluster.refused(&apply(web, web)?, refusal)?;
+
+    // One process can have the user of one entry and the group of the other, but not two users.
+    let other_user = ("host", "'unix:uid:2'");
+    cluster.ok(&apply(other_user, web)?)?;
+    cluster.refused(&apply(("host", "'unix:gid:1'"), web)?, refusal)?;
+
+    // No file declares this entry.
+    cluster.ok(
+        "entry create -entryID loose -parentID spiffe://example.org/host -spiffeID spiffe://example.org/loose -selector unix:uid:4",
+    )?;
+    let onto_loose = apply(("host", "'unix:uid:4'"), web)?;
+    cluster.refused(&onto_loose, "receives entry loose first")?;
     Ok(())
 }
 

@@ -3,11 +3,13 @@
 mod apply;
 mod export;
 mod files;
+mod first_identity;
 mod list;
 mod order;
 mod plan;
 mod print;
 mod schedule;
+mod selector_tree;
 mod sorted_entries;
 mod steps;
 mod undeclared;
@@ -130,21 +132,31 @@ async fn for_each_page(
     session: &mut Session<'_, '_>,
     (set, kind): (&str, Kind),
     names_only: bool,
+    each: impl FnMut(&mut Session<'_, '_>, ListObjectsResponse) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let first = ListObjectsRequest {
+        set: set.to_owned(),
+        kind: kind.into(),
+        names_only,
+        ..ListObjectsRequest::default()
+    };
+    list_objects(session, first, each).await
+}
+
+/// Calls `each` with the page that `next` asks for, and with all later ones.
+async fn list_objects(
+    session: &mut Session<'_, '_>,
+    mut next: ListObjectsRequest,
     mut each: impl FnMut(&mut Session<'_, '_>, ListObjectsResponse) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let (mut client, mut after) = (client(session).await?, String::new());
+    let mut client = client(session).await?;
     loop {
-        let call = client.list_objects(request(ListObjectsRequest {
-            set: set.to_owned(),
-            kind: kind.into(),
-            names_only,
-            after,
-        }));
+        let call = client.list_objects(request(next.clone()));
         let page = session.call(call).await?;
         let Some(last) = page.names.last() else {
             return Ok(());
         };
-        after = last.clone();
+        next.after.clone_from(last);
         each(session, page)?;
     }
 }

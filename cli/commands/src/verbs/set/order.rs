@@ -2,10 +2,9 @@
 //!
 //! Most programs use their first identity, and the cluster puts a new entry after all others. A new entry
 //! above an existing one is either a lost entry that must be first again, or an addition that must not
-//! displace the other. Only the user knows which, so the plan is refused. The same holds for an older entry
-//! that begins to match a process: it keeps its position, and so displaces that process's first identity.
+//! displace the other. Only the user knows which, so the plan is refused.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use chancery_api::chancery::set::v1::object::Object as Message;
 use chancery_api::chancery::set::v1::{Action, Difference, Object};
@@ -21,8 +20,8 @@ type Selectors<'a> = BTreeSet<(&'a str, &'a str)>;
 
 /// A declared entry, and its place after the plan is applied.
 pub(super) struct Placed<'m> {
-    declared: &'m Declared,
-    entry: &'m Entry,
+    pub(super) declared: &'m Declared,
+    pub(super) entry: &'m Entry,
     position: u64,
     /// It is new, or selects other processes than before.
     is_changed: bool,
@@ -59,19 +58,22 @@ impl<'m> Placed<'m> {
         })
     }
 
-    /// Whether a process that it will match has this identity already.
-    fn is_held_by(&self, process: &Selectors<'_>) -> bool {
+    /// Whether it exists, and will reach other processes than it does now.
+    pub(super) fn is_redirected(&self) -> bool {
+        self.former.is_some()
+    }
+
+    /// The selectors by which the processes of its declared parent have this identity now; `None` if none has.
+    pub(super) fn current_selectors(&self) -> Option<&[Selector]> {
         match &self.former {
-            None => self.position != LAST,
-            Some(Former::Nothing) => false,
-            Some(Former::Selectors(needed)) => needed
-                .iter()
-                .all(|one| process.contains(&(one.r#type.as_str(), one.value.as_str()))),
+            None => (self.position != LAST).then_some(self.entry.selectors.as_slice()),
+            Some(Former::Nothing) => None,
+            Some(Former::Selectors(selectors)) => Some(selectors),
         }
     }
 
     /// Its key in the order of identities. New entries are created in the order of their file.
-    fn rank(&self) -> (u64, usize, &str) {
+    pub(super) fn rank(&self) -> (u64, usize, &str) {
         let number = match self.position {
             LAST => self.declared.number,
             _ => 0,
@@ -103,45 +105,6 @@ pub(super) fn check(plans: &mut [SetPlan<'_>], problems: &mut Vec<Problem>) {
     }
     if let Some(plan) = plans.first_mut() {
         plan.warnings.extend(warnings);
-    }
-}
-
-/// Refuses the changes by which an existing entry would displace the first identity of a process, in any of the files.
-pub(super) fn check_first_identities(plans: &[SetPlan<'_>], problems: &mut Vec<Problem>) {
-    let all = || plans.iter().flat_map(|plan| &plan.placed);
-    let parents: HashSet<_> = all()
-        .filter(|placed| placed.former.is_some())
-        .map(|placed| path(placed.entry.parent_id.as_ref()))
-        .collect();
-    let mut groups: BTreeMap<_, BTreeMap<_, Vec<_>>> = BTreeMap::new();
-    for placed in all() {
-        let parent = path(placed.entry.parent_id.as_ref());
-        if parents.contains(parent) {
-            let by_selectors = groups.entry(parent).or_default();
-            let same = by_selectors.entry(selectors(placed.entry)).or_default();
-            same.push(placed);
-        }
-    }
-    let mut reported = HashSet::new();
-    for by_selectors in groups.values() {
-        for (process, mut identities) in by_selectors
-            .keys()
-            .zip(identities_of_processes(by_selectors))
-        {
-            identities.sort_unstable_by_key(|placed| placed.rank());
-            if let Some(first) = identities.first().filter(|one| !one.is_held_by(process))
-                && let Some(displaced) = identities.iter().find(|one| one.is_held_by(process))
-                && reported.insert(first.entry.id.as_str())
-            {
-                let (id, displaced_id) = (&first.entry.id, &displaced.entry.id);
-                let message = format!(
-                    "after this change, a process that receives entry {displaced_id} first would receive this identity \
-                     first. If that is right, pass -changeFirstIdentity. To keep {displaced_id} first, list {id} below it, \
-                     run `chancery entry delete -entryID {id}`, and apply again at once"
-                );
-                problems.push(first.declared.problem("", message));
-            }
-        }
     }
 }
 
@@ -232,23 +195,25 @@ fn swapped_among<'p, 'm>(identities: &[&'p Placed<'m>]) -> Vec<(&'p Placed<'m>, 
     pairs
 }
 
-fn is_for_process(entry: &Entry, now: i64) -> bool {
+pub(super) fn is_for_process(entry: &Entry, now: i64) -> bool {
     let parent = path(entry.parent_id.as_ref());
     !entry.store_svid
         && !entry.downstream
+        // Such an entry gives a host its name.
+        && entry.selectors.iter().all(|one| one.r#type != "spiffe_id")
         && parent != "/spire/server"
         && !parent.starts_with("/spire/platform/")
         && (entry.expires_at == 0 || entry.expires_at >= now)
 }
 
-fn entry_of(object: &Object) -> Option<&Entry> {
+pub(super) fn entry_of(object: &Object) -> Option<&Entry> {
     match &object.object {
         Some(Message::Entry(entry)) => Some(entry),
         _ => None,
     }
 }
 
-fn path(id: Option<&Spiffeid>) -> &str {
+pub(super) fn path(id: Option<&Spiffeid>) -> &str {
     id.map_or("", |id| id.path.as_str())
 }
 

@@ -13,7 +13,7 @@ use chancery_manifest::{Declared, DeclaredSet, KINDS, Manifest, Problem, kind_na
 use prost::Message as _;
 
 use super::order::{self, Placed};
-use super::{PlanFlags, client, for_each_page, schedule, steps, warnings};
+use super::{PlanFlags, client, first_identity, for_each_page, schedule, steps, warnings};
 
 /// Limits of one comparison.
 const OBJECTS_MAX: usize = 5_000;
@@ -151,7 +151,7 @@ async fn compare_all<'m>(
     if is_whole {
         order::check(&mut plans, problems);
         if !flags.change_first_identity {
-            order::check_first_identities(&plans, problems);
+            first_identity::check(session, &plans, &names, problems).await?;
         }
     }
     let changing = plans

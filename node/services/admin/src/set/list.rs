@@ -1,4 +1,7 @@
-//! Lists the objects of a set, or of no set.
+//! Lists the objects of a set or of no set, or the entries of some parents.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use chancery_api::chancery::set::v1::{self as api, Kind};
 use chancery_common_services::batch::ResponseBudget;
@@ -14,6 +17,7 @@ use super::Call;
 use super::objects::{manager, row_key, table_of};
 
 const PAGE_SIZE: usize = 5_000;
+const PARENTS_MAX: usize = 1_000;
 
 impl Call<'_> {
     pub(super) async fn list(
@@ -27,7 +31,10 @@ impl Call<'_> {
             name => row_key(kind, name)?,
         };
         let loose_entries = match (set, kind) {
-            ("", Kind::Entry) => self.entries_without_set(&request.after).await?,
+            ("", Kind::Entry) if request.parent_paths.is_empty() => {
+                self.entries_without_set(&request.after).await?
+            }
+            ("", Kind::Entry) => self.entries_of_parents(&request.parent_paths, &request.after)?,
             _ => Vec::new(),
         };
 
@@ -73,16 +80,7 @@ impl Call<'_> {
     async fn entries_without_set(&self, after: &str) -> Result<Vec<Vec<u8>>, Status> {
         let state = &self.service.state;
         let row_key = |entry: &Entry| Table::Entries.key(entry.id.as_bytes());
-        let last = self.stored(&state.local(), &Table::Entries.key(after.as_bytes()));
-        let after = match last {
-            Some(SetObject::Entry(last)) => last.sequence,
-            _ if after.is_empty() => 0,
-            _ => {
-                return Err(Status::aborted(
-                    "an entry was deleted while the entries were listed; try again",
-                ));
-            }
-        };
+        let after = self.last_entry(after)?.map_or(0, |last| last.sequence);
         let is_wanted = |directory: &Directory, entry: &Entry| {
             self.sight.has_path(&entry.spiffe_path)
                 && directory.sets().of(&row_key(entry)).is_none()
@@ -91,6 +89,47 @@ impl Call<'_> {
         };
         let entries = scan_entries(state, after, PAGE_SIZE, is_wanted).await;
         Ok(entries.iter().map(|entry| row_key(entry)).collect())
+    }
+
+    /// Row keys, sorted by parent, and then in the order in which the entries were created.
+    fn entries_of_parents(&self, parents: &[String], after: &str) -> Result<Vec<Vec<u8>>, Status> {
+        if parents.len() > PARENTS_MAX {
+            return Err(Status::invalid_argument(format!(
+                "there are more than {PARENTS_MAX} parents"
+            )));
+        }
+        let last = self.last_entry(after)?;
+        let (first, sequence) = last
+            .as_ref()
+            .map_or(("", 0), |last| (last.parent_path.as_str(), last.sequence));
+        let directory = self.service.state.local();
+        let parents = BTreeSet::from_iter(parents.iter().map(String::as_str));
+        let is_wanted = |entry: &&Arc<Entry>| {
+            self.sight.has_path(&entry.spiffe_path) && !has_unused_token(&directory, entry)
+        };
+        let entries = parents
+            .into_iter()
+            .filter(|parent| *parent >= first)
+            .flat_map(|parent| {
+                let after = if parent == first { sequence } else { 0 };
+                directory.entries_of_parent_after(parent, after)
+            });
+        let page = entries.filter(is_wanted).take(PAGE_SIZE);
+        Ok(Vec::from_iter(
+            page.map(|entry| Table::Entries.key(entry.id.as_bytes())),
+        ))
+    }
+
+    /// The last entry of the page before; `None` for the first page.
+    fn last_entry(&self, id: &str) -> Result<Option<Entry>, Status> {
+        let row_key = Table::Entries.key(id.as_bytes());
+        match self.stored(&self.service.state.local(), &row_key) {
+            Some(SetObject::Entry(last)) => Ok(Some(last)),
+            _ if id.is_empty() => Ok(None),
+            _ => Err(Status::aborted(
+                "an entry was deleted while the entries were listed; try again",
+            )),
+        }
     }
 }
 
