@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use chancery_setup::agent_unit_warnings;
 use clap::Args;
 use nix::unistd::{Uid, User, initgroups, setgid, setgroups, setuid};
 
@@ -39,6 +40,9 @@ impl Validate {
             return Ok(ExitCode::SUCCESS);
         }
         log::start(LogFormat::Text, None, "warn")?;
+        for warning in agent_unit_warnings(path) {
+            writeln!(io::stderr(), "warning: {warning}")?;
+        }
         become_agent_user(&config.data_dir).context("data_dir")?;
         checks::check(path, &config, Occasion::Validate)?;
         print(&format!("{} is fit for use\n", path.display()))?;

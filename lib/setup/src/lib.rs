@@ -9,6 +9,7 @@
 //! | `service` | starts the service, and waits until it serves |
 //! | `svid_units` | starts the services that failed before the host joined |
 //! | `as_service` | runs a check with the user and the sandbox of the service |
+//! | `own_unit` | finds the settings that an operator's own unit lacks |
 //! | `record` | what a machine remembers of its last invitation |
 //! | `set_aside` | moves the old state away |
 
@@ -17,6 +18,7 @@ mod input;
 mod joiner;
 mod line;
 mod machine;
+mod own_unit;
 mod record;
 mod service;
 mod set_aside;
@@ -26,5 +28,6 @@ pub use self::input::{prompt, read_invitation};
 pub use self::joiner::{Joiner, derive_token};
 pub use self::line::InvitationLine;
 pub use self::machine::{Machine, Program, SetupFlags};
+pub use self::own_unit::{agent_unit_warnings, hsm_server_unit_warnings};
 pub use self::record::JoinRecord;
 pub use self::set_aside::SetAside;

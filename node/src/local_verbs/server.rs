@@ -10,7 +10,8 @@ use chancery_commands::ServerFlags;
 use chancery_issuance::upstream::Settings as Upstream;
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_server_config::migrate::{Datastore, SingleNode};
-use chancery_server_config::{Config, ConfigErrors, Overrides, Problem};
+use chancery_server_config::{Config, ConfigErrors, Keys, Overrides, Problem};
+use chancery_setup::hsm_server_unit_warnings;
 
 use super::migrate::ServerConf;
 use crate::app;
@@ -153,7 +154,12 @@ pub(super) fn validate(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Resul
     let mut config = load(flags, host)?;
     follow_program_name(&mut config, host);
     app::check_all(&config, &file).map_err(|problems| errors(&file, problems))?;
-    for warning in warnings_of(&config) {
+    let mut warnings = warnings_of(&config);
+    if matches!(config.keys, Keys::Pkcs11(_)) {
+        let of_unit = hsm_server_unit_warnings(&file).into_iter();
+        warnings.extend(of_unit.map(|message| Problem::new("", message)));
+    }
+    for warning in warnings {
         host.err(&format!("warning: {warning}\n"))?;
     }
     host.out("Chancery server configuration file is valid.\n")?;
