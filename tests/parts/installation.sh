@@ -103,13 +103,14 @@ build_packages() { # a folder, a version below 0.0.2
 }
 
 # What docs/getting-started/production.md begins with: packages, and an HSM. A shared SoftHSM folder stands for one on the network.
+# An upgrade from a release also has host-4, for the department.
 prepare_production() { # the folder of build_packages, shared or per-node, the servers
-    local from=$1 scope=$2 host
+    local from=$1 scope=$2 host others=(host-{1,2,3} laptop payments-1 ${FROM:+host-4})
     shift 2
     mkdir -m 0777 "$dir/tokens"
     [ "$scope" != shared ] || export HOSTS_BIND="$dir/tokens:/var/lib/softhsm/tokens"
-    hosts_start "$dir" "$@" host-{1,2,3} laptop payments-1
-    for host in "$@" host-{1,2,3} laptop payments-1; do install_package "$from" "$host"; done
+    hosts_start "$dir" "$@" "${others[@]}"
+    for host in "$@" "${others[@]}"; do install_package "$from" "$host"; done
     for host in "$@"; do prepare_hsm "$host"; done
 }
 

@@ -56,14 +56,18 @@ def tags(servers: Release) -> set[str]:
 @contextlib.contextmanager
 def writes(servers: Release, prefix: str) -> Iterator[None]:
     """Creates entries at each pod in turn, with that pod's command line. Every pod must have the acknowledged ones."""
-    stopping, acknowledged = threading.Event(), set[str]()
+    stopping = threading.Event()
+    acknowledged: set[str] = set()
+    errors: list[str] = []
 
     def write() -> None:
         for number in itertools.takewhile(lambda _: not stopping.wait(1), itertools.count()):
             ids = f"-parentID spiffe://example.org{prefix}/none -spiffeID spiffe://example.org{prefix}/written-{number}"
-            with contextlib.suppress(Failed):
+            try:
                 servers.kubectl(f"exec chancery-server-{number % 3} -- chancery entry create {ids} -selector unix:uid:1")
                 acknowledged.add(f"{prefix}/written-{number}")
+            except Failed as error:
+                errors.append(str(error).strip().splitlines()[-1])
 
     writer = threading.Thread(target=write)
     writer.start()
@@ -77,7 +81,7 @@ def writes(servers: Release, prefix: str) -> Iterator[None]:
     for pod in range(3):
         stored = json.loads(servers.kubectl(f"exec chancery-server-{pod} -- chancery entry show -output json"))["entries"]
         assert acknowledged <= {entry["spiffe_id"]["path"] for entry in stored}
-    print(f"{servers.namespace}: {len(acknowledged)} acknowledged entries, none lost")
+    print(f"{servers.namespace}: {len(acknowledged)} acknowledged entries, none lost; {len(errors)} writes failed", *sorted(set(errors)), sep="\n  ")
 
 
 def upgrade(servers: Release) -> None:
