@@ -31,8 +31,8 @@ use crate::apply::{DefaultTtls, Withdrawal, WithdrawalResult, fold_digest};
 use crate::log::key;
 use crate::machine::transfer::{Filler, build, cleared, current_column, for_each_row};
 use crate::model::{
-    Authority, AuthorityScope, AuthorityStatus, Cluster, Entry, EpochEnd, FormerAddress, Goal,
-    KeyIntent, Member, PastEpoch, RemovedServer, Rotations, TokenLogin,
+    Authority, AuthorityScope, AuthorityStatus, Cluster, Department, Entry, EpochEnd,
+    FormerAddress, Goal, KeyIntent, Member, PastEpoch, RemovedServer, Rotations, TokenLogin,
 };
 use crate::snapshot::{self, Snapshots};
 use crate::store::{Batch, Column, Durability, Row, Store, StoreError};
@@ -103,7 +103,7 @@ impl EpochParameters {
 }
 
 /// An epoch that was begun in a store.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Begun {
     /// Id of the cluster.
     pub cluster_id: String,
@@ -121,6 +121,8 @@ pub struct Begun {
     pub discarded_join_tokens: u64,
     /// One for each of [`EpochParameters::withdrawals`].
     pub withdrawal_results: Vec<WithdrawalResult>,
+    /// The departments that have a cluster, but no server that the new epoch knows.
+    pub departments_without_servers: Vec<Department>,
 }
 
 /// Passes the rows of a state to a callback, in order.
@@ -195,10 +197,10 @@ fn begin(
         converted.put(key, value)?;
     }
     converted.finish()?;
-    begun.withdrawal_results = withdrawals::apply(
+    withdrawals::apply(
         store,
         target,
-        &begun,
+        &mut begun,
         &beginning.withdrawals,
         beginning.lifetimes.entries,
     )?;
@@ -512,6 +514,7 @@ impl<'a> Conversion<'a> {
             past,
             discarded_join_tokens: self.join_tokens,
             withdrawal_results: Vec::new(),
+            departments_without_servers: Vec::new(),
         };
         Ok((begun, rows, position))
     }

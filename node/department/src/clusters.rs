@@ -57,6 +57,19 @@ pub fn is_bound(directory: &Directory, department: &Department) -> bool {
             .any(|agent| !agent.is_removed_node())
 }
 
+/// What to do about a department that has a cluster, but no server that this cluster knows.
+pub fn how_to_reconnect(department: &Department) -> String {
+    let name = &department.name;
+    let consent = match department.is_isolated() {
+        true => "",
+        false => " -sharedTrustDomain",
+    };
+    format!(
+        "the parent cluster knows no server of department {name}; run `chancery invite department {name}{consent}` in the \
+         parent, and paste the invitation into `chancery join` on one of the department's servers"
+    )
+}
+
 /// Whether the reports of this cluster may change what others rely on.
 pub fn counts(directory: &Directory, path: &str, cluster_id: &str) -> bool {
     match directory.child(path, cluster_id) {

@@ -11,11 +11,13 @@ use chancery_conditions::catalogue::departments::{
     ADMIN_ID_SHARED, DEPARTMENT_FULL, DEPARTMENT_MEMBER_WAITING, DEPARTMENT_SUSPENDED,
     DEPARTMENT_UNHEALTHY,
 };
+use chancery_conditions::catalogue::server::DEPARTMENT_WITHOUT_SERVERS;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::Department;
 use chancery_raft_store::view::Table;
 use chancery_telemetry::departments::{self as gauges, ChildGauges, DepartmentGauges};
 
+use crate::clusters::how_to_reconnect;
 use crate::health::{self, HEALTH};
 use crate::meter::Meter;
 
@@ -59,8 +61,19 @@ async fn each_second(state: &StateHandle, meter: Meter) {
         observer.departments(&state.local(), &meter, boottime);
         observer.children(&state.local(), now);
         ADMIN_ID_SHARED.replace(promotions(&state.local()));
+        DEPARTMENT_WITHOUT_SERVERS.replace(without_servers(&state.local()));
         next_tick(INTERVAL).await;
     }
+}
+
+/// By the name of the department.
+fn without_servers(directory: &Directory) -> Vec<(String, String)> {
+    directory
+        .departments()
+        .all()
+        .filter(|department| directory.lacks_servers(department))
+        .map(|department| (department.name.clone(), how_to_reconnect(department)))
+        .collect()
 }
 
 /// By the ID of the entry that gives the rights.

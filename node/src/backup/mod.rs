@@ -184,7 +184,7 @@ fn install(
         has_safe_defaults: begun.has_safe_defaults,
         locations: None,
     };
-    let report = checked.replay.report(&begun.withdrawal_results);
+    let report = checked.replay.report(&begun);
     report.save(staged.path())?;
     record.save(staged.path())?;
     // With these, hosts would accept the server of a drill, and fetch its roots.

@@ -192,7 +192,7 @@ impl Recovery {
         mut checked: Checked,
     ) -> Result<ReplayReport, BackupError> {
         let (_, begun) = self.stage(config, &PeerKey::generate()?, &mut checked, String::new())?;
-        Ok(checked.replay.report(&begun.withdrawal_results))
+        Ok(checked.replay.report(&begun))
     }
 
     /// Begins the new epoch. After an error, the old state is unchanged.

@@ -11,8 +11,10 @@ use chancery_audit::replay::{Baseline, LaterChanges};
 use chancery_audit_log::{PublicKey, SigningKey, Timestamp, Writer, copies, find_directories};
 use chancery_backup::Facts;
 use chancery_base::environment;
+use chancery_department::clusters;
 use chancery_explain::shell_word;
 use chancery_raft_store::apply::{Object, Withdrawal, WithdrawalResult};
+use chancery_raft_store::epoch::Begun;
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::migrate::UncertainEntry;
 use chancery_raft_store::model::LockKind;
@@ -67,6 +69,7 @@ pub struct ReplayReport {
     leaves_no_root: bool,
     untried_keys: Option<String>,
     lost: Vec<String>,
+    departments_to_reconnect: Vec<String>,
     undone_on_request: Vec<String>,
     /// The IDs that the cluster had before, the oldest first.
     pub(crate) past_cluster_ids: Vec<String>,
@@ -208,8 +211,8 @@ impl Replay {
         self.later.withdrawals().cloned().collect()
     }
 
-    /// `results` has one item for each withdrawal.
-    pub(super) fn report(&self, results: &[WithdrawalResult]) -> ReplayReport {
+    pub(super) fn report(&self, begun: &Begun) -> ReplayReport {
+        let results = &begun.withdrawal_results;
         let mut applied: Vec<_> = self
             .later
             .withdrawals()
@@ -251,6 +254,11 @@ impl Replay {
             untried_keys: self.untried_keys.clone(),
             past_cluster_ids: self.past_cluster_ids.clone(),
             lost: undone::lost(&changes),
+            departments_to_reconnect: begun
+                .departments_without_servers
+                .iter()
+                .map(clusters::how_to_reconnect)
+                .collect(),
             undone_on_request: undone::mistakes(&self.later.changes),
         }
     }
@@ -317,6 +325,11 @@ impl fmt::Display for ReplayReport {
             f,
             "warning: these later changes are undone. Check them, and repeat those that you still want:",
             &self.commands_to_repeat,
+        )?;
+        list(
+            f,
+            "warning: these departments get no new CA certificates, limits or locks until you reconnect them:",
+            &self.departments_to_reconnect,
         )?;
         for PeriodReport { from, to } in &self.periods_without_log {
             writeln!(
@@ -422,7 +435,7 @@ fn of_earlier_restores(
     }))
 }
 
-/// `None` for a lasting key, because a line for each host would hide the locks.
+/// `None` for a lasting key, because a line for each host would hide the locks, and for a cluster, which has its own list.
 fn describe(withdrawal: &Withdrawal) -> Option<String> {
     let object = |object: &Object| {
         let (kind, name) = match object {
@@ -450,7 +463,9 @@ fn describe(withdrawal: &Withdrawal) -> Option<String> {
         Withdrawal::Evict { path, .. } => ("evicted", path),
         Withdrawal::Delete(deleted) => return Some(format!("deleted {}", object(deleted))),
         Withdrawal::Narrow(bound) => return Some(format!("narrowed {}", object(&bound.object()))),
-        Withdrawal::RegisterLastingKey { .. } => return None,
+        Withdrawal::RegisterLastingKey { .. } | Withdrawal::NoteCluster { .. } => return None,
+        Withdrawal::RemoveServer(path) => ("removed a department's server:", path),
+        Withdrawal::RecreateDepartment(department) => ("created department", &department.name),
         Withdrawal::RevokeInSwarm { path, .. } => ("revoked", path),
         Withdrawal::EndRevocation(path) => ("withdrew the revocation of", path),
         Withdrawal::Suspend(department) => ("suspended", &department.name),

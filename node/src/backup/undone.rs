@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chancery_audit::replay::{ChangeEvent, LaterChange};
 use chancery_explain::shell_word;
 use chancery_raft_store::Actor;
-use chancery_raft_store::apply::WithdrawalResult;
+use chancery_raft_store::apply::{Withdrawal, WithdrawalResult};
 use serde_json::Value;
 
 /// These fields grant nothing, or have commands of their own.
@@ -158,7 +158,12 @@ impl ObjectHistory {
         for (change, result) in changes {
             let event = change.event();
             let is_applied = *result == Some(WithdrawalResult::Applied);
-            if *result == Some(WithdrawalResult::Deleted) || is_applied && event.after.is_null() {
+            let withdrawal = change.withdrawal.as_deref();
+            if is_applied && matches!(withdrawal, Some(Withdrawal::RecreateDepartment(_))) {
+                history.restored = history.last.after.clone();
+            } else if *result == Some(WithdrawalResult::Deleted)
+                || is_applied && event.after.is_null()
+            {
                 history.restored = Value::Null;
             } else if event.actor != Actor::AUTOMATIC && !is_applied {
                 history.has_actor = true;

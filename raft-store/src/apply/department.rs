@@ -59,6 +59,14 @@ pub(super) fn create(txn: &mut Txn<'_>, draft: &Department) -> Ruling {
     Ok(Ok(Outcome::default()))
 }
 
+/// Creates a department in a restored state. It keeps its time of creation, before which its servers' SVIDs are refused.
+pub(super) fn recreate(txn: &mut Txn<'_>, later: &Department) -> Result<(), StoreError> {
+    if create(txn, later)?.is_ok() {
+        txn.put_department(later);
+    }
+    Ok(())
+}
+
 /// A compare-and-set on the revision.
 pub(super) fn update(txn: &mut Txn<'_>, command: &UpdateDepartment) -> Ruling {
     let Some(mut department) = txn.department(&command.name)? else {

@@ -9,11 +9,13 @@ use crate::command::{
     Actor, AgentPath, AuthorityName, Command, DeleteSwarm, DepartmentName, ImportBan,
     WithdrawRevocation,
 };
-use crate::model::{Authority, AuthorityKind, AuthorityStatus, Binding, Lock, RetiredCluster};
+use crate::model::{
+    Authority, AuthorityKind, AuthorityStatus, Binding, Child, Department, Lock, RetiredCluster,
+};
 use crate::store::StoreError;
 use crate::view::{Table, Txn};
 
-/// A change that takes access away, the lift of such a change, or a key that a host needs after the restore.
+/// A change that takes access away, the lift of such a change, or a record that a host or a department needs after the restore.
 #[derive(Clone, Debug)]
 pub enum Withdrawal {
     /// A lock or a rekey.
@@ -50,6 +52,17 @@ pub enum Withdrawal {
     Resume(DepartmentName),
     /// Retires a department's cluster.
     RetireCluster(RetiredCluster),
+    /// A department's cluster has removed the server whose agent has this path.
+    RemoveServer(String),
+    /// Records that a department has a cluster. That admits none of its servers.
+    NoteCluster {
+        /// The path of the department's servers.
+        path: String,
+        /// The ID of the cluster.
+        cluster_id: String,
+    },
+    /// Creates a department that is newer than the state, so that its cluster gets the same limits again.
+    RecreateDepartment(Box<Department>),
     /// The key of an authority may be stolen.
     MarkCompromised(AuthorityName),
     /// Revokes an authority, whatever its status is.
@@ -109,6 +122,7 @@ impl Withdrawal {
                 | Self::Resume(_)
                 | Self::EndRevocation(_)
                 | Self::RegisterLastingKey { .. }
+                | Self::RecreateDepartment(_)
         )
     }
 
@@ -171,6 +185,24 @@ impl Withdrawal {
                 let _ = department::suspend(txn, name, !self.is_lift())?;
             }
             Self::RetireCluster(retired) => retirement::repeat(txn, retired)?,
+            Self::RemoveServer(path) => {
+                if let Some(mut agent) = txn.agent(path)?
+                    && let Some(member) = &mut agent.member
+                {
+                    member.removed = true;
+                    member.refused = true;
+                    txn.put_agent(&agent);
+                }
+            }
+            Self::NoteCluster { path, cluster_id } => {
+                let cluster = Child {
+                    path: path.clone(),
+                    cluster_id: cluster_id.clone(),
+                    ..Child::default()
+                };
+                retirement::note_cluster(txn, &cluster, &[], false)?;
+            }
+            Self::RecreateDepartment(later) => department::recreate(txn, later)?,
             Self::RegisterLastingKey { path, key_sha256 } => {
                 if let Some(mut agent) = txn.agent(path)?
                     && agent.lasting_key.is_empty()

@@ -6,39 +6,64 @@ use std::sync::Arc;
 use super::Begun;
 use crate::apply::{DefaultTtls, Withdrawal, WithdrawalResult};
 use crate::machine::transfer::for_each_row;
-use crate::model::{Cluster, Entry, LockKind};
+use crate::model::{Child, Cluster, Department, Entry, LockKind};
 use crate::store::{Column, Row, Store, StoreError};
 use crate::view::{StoredState, Table, Txn, View, Writes, decode};
 
-/// Returns the result of each. The digest stays as it is, because this node chooses its first value alone.
+/// Adds the results to `begun`. The digest stays as it is, because this node chooses its first value alone.
 pub(super) fn apply(
     store: &dyn Store,
     column: Column,
-    begun: &Begun,
+    begun: &mut Begun,
     withdrawals: &[Withdrawal],
     defaults: DefaultTtls,
-) -> Result<Vec<WithdrawalResult>, StoreError> {
+) -> Result<(), StoreError> {
     let state = StateWithRekeys::new(
         StoredState { store, column },
         &begun.trust_domain,
         withdrawals,
     )?;
     let mut written = Writes::new();
-    let mut results = Vec::new();
     for withdrawal in withdrawals {
         let txn = Txn::new(&state, &written, begun.log_index, 0);
         let time = txn.cluster()?.map(Cluster::time).unwrap_or_default();
         let mut txn = txn.at(time);
         let result = withdrawal.apply(&mut txn, defaults)?;
         let (writes, _) = txn.finish();
-        results.push(match writes.is_empty() {
+        begun.withdrawal_results.push(match writes.is_empty() {
             true => WithdrawalResult::Unchanged,
             false => result,
         });
         written.extend(writes);
     }
+    let txn = Txn::new(&state, &written, begun.log_index, 0);
+    for department in txn.departments()? {
+        if lacks_servers(&txn, &department)? {
+            begun.departments_without_servers.push(department);
+        }
+    }
+    drop(txn);
     state.stored.write(written)?;
-    Ok(results)
+    Ok(())
+}
+
+/// [`crate::Directory::lacks_servers`] for a state that is not loaded.
+fn lacks_servers(txn: &Txn<'_>, department: &Department) -> Result<bool, StoreError> {
+    for id in &department.enrolled {
+        if let Some(entry) = txn.entry(id)?
+            && let Some(agent) = txn.agent(&entry.parent_path)?
+            && !agent.has_left_its_cluster()
+        {
+            return Ok(false);
+        }
+    }
+    if let Some(last) = department.cluster_ids.last()
+        && txn.retired_cluster(last)?.is_none()
+    {
+        return Ok(true);
+    }
+    let clusters = txn.children_of(&department.server_path())?;
+    Ok(clusters.iter().any(Child::is_current))
 }
 
 struct StateWithRekeys<'a> {

@@ -65,10 +65,14 @@ impl Agent {
         !self.can_reattest && self.member.as_ref().is_some_and(|member| member.refused)
     }
 
+    /// Whether it is a server that its downstream cluster no longer has, also if its SVID still counts.
+    pub(crate) fn has_left_its_cluster(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.removed)
+    }
+
     /// Seconds after the expiry of an SVID in which it may return. `default` is the configured value.
     pub fn return_window(&self, default: u32) -> u32 {
-        let is_removed = self.member.as_ref().is_some_and(|member| member.removed);
-        match self.can_reattest || self.is_banned() || is_removed {
+        match self.can_reattest || self.is_banned() || self.has_left_its_cluster() {
             true => 0,
             false => self.return_within.unwrap_or(default),
         }

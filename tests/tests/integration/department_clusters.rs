@@ -33,6 +33,12 @@ fn department_retire_needs_its_clusters_confirmation_or_force() -> anyhow::Resul
 }
 
 #[test]
+fn parent_restored_to_before_a_department_names_the_invitation_that_reconnects_it()
+-> anyhow::Result<()> {
+    run("department_clusters.sh", "restored_parent")
+}
+
+#[test]
 fn retired_cluster_and_its_backup_cannot_attach_again() -> anyhow::Result<()> {
     run("department_clusters.sh", "stays_retired")
 }

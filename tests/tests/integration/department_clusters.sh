@@ -197,6 +197,33 @@ stays_retired() {
     verifies 2 shop/new
 }
 
+restored_parent() {
+    first
+    at 1 backup save -file parent.backup
+    at 1 invite department shop -sharedTrustDomain -count 1 | set_up 2 join
+    start 2
+    at 1 department update shop -maxEntries 4321
+    at 2 invite server | set_up 3 join
+    start 3
+    eventually prints '^2 attested' at 1 agent count
+    eventually prints "$(cluster_id 2)" at 1 cluster children
+    stop 1
+    chancery cluster rejoin -config 1/chancery.toml -yes
+    prints 'chancery invite department shop -sharedTrustDomain' chancery backup restore -config 1/chancery.toml -file parent.backup
+    fails grep -x ' *department shop' out
+    start 1
+    prints 4321 at 1 department show shop
+    eventually prints 'chancery invite department shop -sharedTrustDomain' at 1 status
+    eventually prints 'chancery invite department shop' at 2 status
+
+    # The invitation works on a server that does not lead, and that server vouches for the other.
+    at 1 invite department shop -sharedTrustDomain -count 1 | chancery join -dir 3
+    eventually prints '^2 attested' at 1 agent count
+    eventually lacks 'knows no server' at 1 status
+    at 2 rotate -kind x509 -wait 100s
+    verifies 2 shop/new
+}
+
 wrong_enrolment() {
     first
     at 1 invite department lab -sharedTrustDomain | set_up 2 join

@@ -41,6 +41,10 @@ kinds! {
         meaning: "Two clusters report as the same department. Only one of them gets CA certificates.",
         remedy: "Run `chancery cluster retire-child ID` for the wrong one. If a thief may have recovered a copy, also run `chancery lock -server` for the stolen server.",
         runbook: "runbooks/downstream-clusters.md#two-clusters-in-one-department";
+    DEPARTMENT_WITHOUT_SERVERS: "department_without_servers", Warning,
+        meaning: "A department has a cluster, but this cluster knows none of its servers, for example because they joined after the backup that was restored here. The department gets no new CA certificates, limits or locks.",
+        remedy: "Invite the department again, as the cause says. Its other servers then follow by themselves. If its cluster is gone for good, run `chancery department retire NAME`.",
+        runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     HOSTS_SILENT: "hosts_silent", Warning,
         meaning: "The `chancery-agent` of some hosts has stopped or lost contact, although their machines were not powered off. Their workloads get no new SVIDs.",
         remedy: "`chancery host list -silent` lists them. Start their agents. Remove a host that is gone for good with `chancery host remove NAME`.",

@@ -130,11 +130,13 @@ impl ChangeEvent {
         })
     }
 
-    fn department(&self, name: String) -> Department {
+    /// Only its limits.
+    pub(super) fn department(&self, name: String) -> Department {
         let policy = Policy {
             required_selectors: self.list("required_selectors"),
             agents: self.list("agents"),
             max_token_ttl: self.small("max_token_ttl"),
+            max_changes_per_hour: self.small("max_changes_per_hour"),
             allows_downstream: self.after["allows_downstream"] == true,
             any_process: self.after["any_process"] == true,
             allowed_namespaces: self.list("allowed_namespaces"),
@@ -143,15 +145,16 @@ impl ChangeEvent {
                 subject_fields: self.list("allowed_subject_fields"),
                 ip_ranges: self.list("allowed_ip_ranges"),
             }),
-            ..Policy::default()
         };
         let limits = Limits {
             dns_suffixes: self.list("dns_suffixes"),
             allowed_parents: self.list("allowed_parents"),
             federates_with: self.list("federates_with"),
             max_ttl: self.small("max_ttl"),
+            max_entries: self.small("max_entries"),
+            max_agents: self.small("max_agents"),
+            max_signatures_per_second: self.small("max_signatures_per_second"),
             policy: Some(Box::new(policy)),
-            ..Limits::default()
         };
         Department {
             name,

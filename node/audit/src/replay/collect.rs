@@ -20,10 +20,9 @@ const BYTES_MAX: usize = 64 << 20;
 const ACCUSATIONS_MAX: usize = 100_000;
 
 /// A restore discards these objects, or they grant nothing.
-const IGNORED: [&str; 12] = [
+const IGNORED: [&str; 11] = [
     "cluster",
     "downstream_ca",
-    "downstream_cluster",
     "invitation",
     "join_token",
     "key_slot",
@@ -346,6 +345,7 @@ impl<'a> Collector<'a> {
                 Some(
                     Withdrawal::Delete(_)
                     | Withdrawal::Narrow(_)
+                    | Withdrawal::RemoveServer(_)
                     | Withdrawal::RevokeInSwarm { .. },
                 ),
                 false,
@@ -354,6 +354,7 @@ impl<'a> Collector<'a> {
                 Some(
                     Withdrawal::Delete(_)
                     | Withdrawal::Narrow(_)
+                    | Withdrawal::RemoveServer(_)
                     | Withdrawal::RevokeInSwarm { .. },
                 ),
                 true,

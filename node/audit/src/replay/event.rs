@@ -61,6 +61,12 @@ impl ChangeEvent {
                 lifts_ban: self.before["banned"] == true,
             },
             "agent" if is_set("banned") => Withdrawal::Ban(self.ban(path()?)),
+            "agent"
+                if self.after["member"]["removed"] == true
+                    && self.before["member"]["removed"] != true =>
+            {
+                Withdrawal::RemoveServer(path()?)
+            }
             "agent" if self.after["lasting_key"].is_string() => Withdrawal::RegisterLastingKey {
                 path: path()?,
                 key_sha256: hex::decode(self.text("lasting_key"))

@@ -6,6 +6,7 @@
 
 mod bounds;
 mod collect;
+mod departments;
 mod event;
 mod net;
 mod successors;

@@ -20,10 +20,13 @@ pub struct Mistake {
 }
 
 impl Mistake {
-    /// No period brings a revoked key back, because hosts no longer trust it.
+    /// No period brings a revoked key back, because hosts no longer trust it. Nor does it undo that a cluster has reported.
     fn covers(&self, event: &ChangeEvent) -> bool {
         *self != Self::default()
-            && !matches!(event.object.as_str(), "authority" | "bundle_authority")
+            && !matches!(
+                event.object.as_str(),
+                "authority" | "bundle_authority" | "downstream_cluster"
+            )
             && self.from.is_none_or(|from| from <= event.time())
             && self.until.is_none_or(|until| event.time() <= until)
             && self
@@ -93,6 +96,7 @@ pub(super) fn select(
     for change in &mut *changes {
         change.withdrawal.take_if(|withdrawal| matches!(&**withdrawal, Withdrawal::RemoveFromBundle(key) if trusted_ids.contains(&key.id)));
     }
+    super::departments::select(changes, trust_domain);
     keep_recreated_entries(
         changes,
         &Vec::from_iter(

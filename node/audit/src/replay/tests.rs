@@ -172,6 +172,13 @@ fn names(later: &LaterChanges) -> Vec<String> {
         Withdrawal::Delete(Object::Entry(id)) => format!("delete {id}"),
         Withdrawal::Narrow(bound) => format!("narrow {:?}", bound.object()).replace('"', ""),
         Withdrawal::RegisterLastingKey { path, .. } => format!("key of {path}"),
+        Withdrawal::RemoveServer(path) => format!("remove {path}"),
+        Withdrawal::NoteCluster { cluster_id, .. } => format!("cluster {cluster_id}"),
+        Withdrawal::RecreateDepartment(department) => format!(
+            "create {} with {} entries",
+            department.prefix, department.limits.max_entries
+        ),
+        Withdrawal::Delete(Object::Department(name)) => format!("delete {name}"),
         other => panic!("{other:?}"),
     }))
 }
@@ -197,6 +204,46 @@ fn read_entry_that_was_created_again_stays_only_if_no_log_contradicts_that() {
     for forged in [same_id, other_id] {
         assert_eq!(applied(&[&forged, &honest])[0], "delete a");
     }
+}
+
+#[test]
+fn read_new_department_is_created_again_only_if_it_still_has_a_cluster() {
+    let shop = |max: u32| json!({"prefix": "spiffe://example.org/shop", "max_entries": max});
+    let servers = "spiffe://example.org/chancery/departments/shop";
+    let cluster = || json!({"cluster_id": "c2"});
+    let created =
+        |node| Node::new(node, SECRET).values(11, "department", "shop", Value::Null, shop(5));
+    let attached = || {
+        created(1)
+            .values(12, "downstream_cluster", servers, Value::Null, cluster())
+            .values(13, "department", "shop", shop(5), shop(7))
+    };
+    let narrowed = "narrow Department(shop)";
+    assert_eq!(applied(&[&created(1)]), [narrowed]);
+    assert_eq!(
+        applied(&[&attached()]),
+        ["create /shop with 7 entries", "cluster c2", narrowed]
+    );
+    let gone = attached().values(14, "downstream_cluster", servers, cluster(), Value::Null);
+    assert_eq!(applied(&[&gone]), [narrowed]);
+    let deleted = attached().values(14, "department", "shop", shop(7), Value::Null);
+    assert_eq!(
+        applied(&[&deleted]),
+        ["cluster c2", narrowed, "delete shop"]
+    );
+    let honest = Node::new(2, SECRET).signed(11, LOCK, "x");
+    let contradicted = applied(&[&attached(), &honest]);
+    assert!(contradicted.iter().all(|one| !one.starts_with("create")));
+}
+
+#[test]
+fn read_removed_server_of_a_department_stays_removed_unless_it_counts_again() {
+    let member = |removed: bool| json!({"member": {"removed": removed}});
+    let id = "spiffe://example.org/server";
+    let removed = || Node::new(1, SECRET).values(11, "agent", id, member(false), member(true));
+    assert_eq!(applied(&[&removed()]), ["remove /server"]);
+    let back = removed().values(12, "agent", id, member(true), member(false));
+    assert_eq!(applied(&[&back]), [""; 0]);
 }
 
 #[test]

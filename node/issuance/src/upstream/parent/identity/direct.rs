@@ -96,7 +96,7 @@ pub(super) struct Direct {
     place: f64,
     /// When to vouch next for each hidden token of another member.
     vouch_at: BTreeMap<String, Instant>,
-    /// A restore of the parent has lost the record of the agent's SVID.
+    /// A restore of the parent has lost the record of the agent, or of its SVID.
     must_renew: Arc<AtomicBool>,
 }
 

@@ -11,7 +11,8 @@ use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{HeldAuthorities, SubscribeRequest, Update};
 use chancery_base::backoff::Backoff;
 use chancery_base::environment;
-use chancery_client::servers::Servers;
+use chancery_client::locks;
+use chancery_client::servers::{Address, Servers};
 use chancery_client::state::Store;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -45,11 +46,31 @@ pub(super) async fn report(
 ) {
     let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
     let mut identities = servers.identities();
+    let mut was_admitted = false;
     while held.wait_for(Option::is_some).await.is_ok() {
         identities.mark_unchanged();
         let began = Instant::now();
         let report_and_pause = async {
-            let ended = report_on_stream(&servers, &store, &mut held, &members, &must_renew).await;
+            let ended = match servers
+                .open(|channel| open(channel, &servers, &store))
+                .await
+            {
+                Ok(opened) => {
+                    was_admitted = true;
+                    report_on_stream(opened, &servers, &store, &mut held, &members, &must_renew)
+                        .await
+                }
+                Err(status) => {
+                    // A restored parent may not know this node. Only a renewal shows that, and leads to a new attestation.
+                    if status.code() == Code::PermissionDenied
+                        && !locks::is_host_locked(&status)
+                        && std::mem::take(&mut was_admitted)
+                    {
+                        must_renew.store(true, Ordering::Relaxed);
+                    }
+                    status
+                }
+            };
             let why = ended.message();
             tracing::debug!(why, "the stream of reports to the parent has ended");
             if began.elapsed() > STABLE_STREAM {
@@ -71,17 +92,13 @@ pub(super) async fn report(
 
 /// Keeps one stream, and returns why it ended.
 async fn report_on_stream(
+    ((requests, mut updates, first), address): (Opened, Address),
     servers: &Servers,
     store: &Store,
     held: &mut watch::Receiver<Held>,
     members: &watch::Sender<Vec<String>>,
     must_renew: &AtomicBool,
 ) -> Status {
-    let opened = servers.open(|channel| open(channel, servers, store));
-    let ((requests, mut updates, first), address) = match opened.await {
-        Ok(opened) => opened,
-        Err(status) => return status,
-    };
     let receive = |update: Update| {
         servers.learn_stolen_servers(&update, &address, store);
         if let Some(duties) = update.duties {
