@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chancery_base::environment;
+use chancery_base::environment::next_tick;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::swarms::{
     REGISTERED_WORKLOAD_REVOKED, REVOCATION_LIMIT_NEAR, REVOCATION_LIMIT_REACHED,
@@ -15,7 +15,10 @@ use chancery_raft_store::model::{Entry, Revocation};
 use chancery_raft_store::view::Table;
 use chancery_telemetry::rfc3339;
 
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const ENTRIES_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A check of the limits reads every revocation, and no write is applied meanwhile.
+const LIMITS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Entries that one check reads. The next one continues after them.
 const ENTRIES_PER_CHECK: usize = 25_000;
@@ -37,15 +40,29 @@ struct Found {
 
 /// Keeps the conditions up to date. Never returns.
 pub(super) async fn run(state: &StateHandle) {
-    let mut ticks = environment::ticks(&**state.consensus().clock(), CHECK_EVERY);
+    tokio::join!(report_entries(state), report_limits(state));
+}
+
+async fn report_entries(state: &StateHandle) {
     let mut entries = CoveredEntries::default();
+    loop {
+        next_tick(ENTRIES_INTERVAL).await;
+        let mut found = Found::default();
+        if state.consensus().is_leader() {
+            entries.check(&state.local(), state.earlier_clock(), &mut found);
+        }
+        SWARM_PREFIX_OVERLAP.replace(found.overlaps);
+        REGISTERED_WORKLOAD_REVOKED.replace(found.revoked);
+    }
+}
+
+async fn report_limits(state: &StateHandle) {
     let mut within_limits = Unchanged::default();
     loop {
-        ticks.tick().await;
+        next_tick(LIMITS_INTERVAL).await;
         let mut found = Found::default();
         if state.consensus().is_leader() {
             let (now, directory) = (state.earlier_clock(), state.local());
-            entries.check(&directory, now, &mut found);
             let revision = directory.revision(&[Table::Revocations, Table::Departments]);
             if !within_limits.holds(revision, now) {
                 check_limits(
@@ -58,8 +75,6 @@ pub(super) async fn run(state: &StateHandle) {
                 within_limits = Unchanged(is_within.then_some((revision, now)));
             }
         }
-        SWARM_PREFIX_OVERLAP.replace(found.overlaps);
-        REGISTERED_WORKLOAD_REVOKED.replace(found.revoked);
         REVOCATION_LIMIT_NEAR.replace(found.near);
         REVOCATION_LIMIT_REACHED.replace(found.reached);
     }

@@ -89,7 +89,8 @@ async fn swarm_revoke_at_limit_of_department_works_for_others() -> anyhow::Resul
     let node = &cluster.nodes()[0];
     let own = issuer.job(&cluster, "editor", "editor -department a")?;
     let other = issuer.job(&cluster, "viewer", "editor -department b")?;
-    own.ok("swarm create a.bots -kind x509")?;
+    // A revocation lasts for one lifetime, and none may end during the test.
+    own.ok("swarm create a.bots -kind x509 -ttl 1h")?;
     other.ok("swarm create b.bots -kind x509")?;
     let mut admin = SwarmsClient::new(connect_admin(&node.admin_socket).await?);
     let revoke = |task: u64| {
