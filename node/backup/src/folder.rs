@@ -21,6 +21,8 @@ use crate::sender::Sent;
 /// Its name in the data directory.
 pub const FOLDER: &str = "full-backup";
 const KEY: &str = "key";
+/// An empty file that exists from before a command creates a cluster until that cluster has a key.
+const FIRST_KEY_DUE: &str = "first-key-due";
 const LAST: &str = "last";
 const DATA_DIR_OF_PACKAGES: &str = "/var/lib/chancery";
 /// Version 0.5.0 wrote the recovery key there, and made no record of that.
@@ -114,7 +116,20 @@ impl Folder {
 
     /// Replaces the key.
     pub fn set_key(&self, key: &WriterKey) -> anyhow::Result<()> {
-        self.write(KEY, &key.to_bytes())
+        self.write(KEY, &key.to_bytes())?;
+        // The key is stored, and a file that stays has no effect beside it.
+        let _ = fs::remove_file(self.path(FIRST_KEY_DUE));
+        Ok(())
+    }
+
+    /// Records that a command is about to create a cluster, and then its first key.
+    pub fn note_first_key_due(&self) -> anyhow::Result<()> {
+        self.write(FIRST_KEY_DUE, &[])
+    }
+
+    /// Whether that command has ended before it stored the key.
+    pub fn is_first_key_due(&self) -> bool {
+        self.path(FIRST_KEY_DUE).exists()
     }
 
     /// Keeps the key for the cluster that a restore or a recovery creates here. A damaged key does not stop those.

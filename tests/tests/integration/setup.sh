@@ -21,10 +21,13 @@ sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))' "$@"
 }
 
 old_server() {
-    init 2
+    # The command ends after it has created the cluster, and the server starts before the repeat.
+    refuses 'cannot write extra/key' init 2 -recoveryKeyFile extra/key
     sed -i "1a admin_ids = ['$S/tester']" 2/chancery.toml
     launch 2; first
     eventually at 2 healthcheck
+    prints 'The recovery key [0-9a-f]+ is in' init 2
+    lacks 'The recovery key' init 2
     at 1 invite server >server
     at 2 invite server | set_up 5 join
     refuses admin_ids set_up 5 join <server

@@ -27,7 +27,8 @@ pub(super) fn destination(
     Ok(Some(machine.secret("recovery-key")))
 }
 
-/// Gives a server that has not started yet its key, also when an interrupted command is repeated.
+/// Gives a new cluster its key, also when an interrupted command is repeated. The server may have started meanwhile,
+/// because systemd starts it at boot.
 pub(super) fn create(
     machine: &mut Machine<'_>,
     flags: &NodeFlags,
@@ -38,7 +39,8 @@ pub(super) fn create(
         return Ok(());
     };
     let existing = folder.key(&member.cluster_id)?.map(|key| key.id());
-    if member.store_made || existing.is_some() {
+    let is_new = !member.store_made || folder.is_first_key_due();
+    if !is_new || existing.is_some() {
         match (&flags.recovery_key_file, existing) {
             (None, _) => {}
             (Some(_), None) => bail!("the cluster has no recovery key; create one with `chancery backup recovery-key`"),

@@ -15,6 +15,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use chancery_admin_client::host::Host;
 use chancery_api::chancery::invite::v1::RedeemResponse;
+use chancery_backup::Folder;
 use chancery_commands::{Init, Join, NodeFlags};
 use chancery_conditions::catalogue::authorities::CERTIFICATE_OVERDUE;
 use chancery_issuance::upstream::Settings as Upstream;
@@ -260,6 +261,7 @@ fn found(machine: &mut Machine<'_>) -> anyhow::Result<()> {
     // The key is there for a later `join`, as after a restore.
     config.cluster.join_token_file = None;
     app::check_start(&config).map_err(|problems| errors(&path, problems))?;
+    Folder::of(&config.data_dir).note_first_key_due()?;
     Ok(machine.say(&format!("Created cluster {}", app::init_cluster(&config)?))?)
 }
 
