@@ -86,6 +86,7 @@ use self::kubernetes::spawn_kubernetes_tasks;
 use self::log_file::log_file;
 use self::node::{Node, check_high_water, load_or_create_record};
 use self::own_files::close_to_others;
+pub(crate) use self::own_files::give_to_owner;
 use self::parts::Parts;
 use self::plugins::ServerPlugins;
 use self::ports::Ports;

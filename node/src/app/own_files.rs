@@ -57,7 +57,7 @@ pub(super) fn close_to_others(config: &Config) -> anyhow::Result<()> {
 
 /// Gives files that root created in a data directory to the owner of the directory. A failure is
 /// not reported here: the next start of the service names the file.
-pub(super) fn give_to_owner(data_dir: &Path) {
+pub(crate) fn give_to_owner(data_dir: &Path) {
     // Audit logs have too many files to check them at each start, so only this names them.
     let _ = hand_over(data_dir, |name| {
         is_ours(name)

@@ -60,7 +60,13 @@ old_server() {
 }
 
 old_host() {
-    init 2; launch 2; first
+    init 2
+    # A killed command has left files of root in the folder of the service.
+    chown 1 2/chancery.data
+    prints already init 2
+    test "$(stat -c %u 2/chancery.data/identity)" = 1
+    chown -R 0 2/chancery.data
+    launch 2; first
     host 1 web ''
     at 1 invite host db >for-db
     refuses "is $S/web, but the invitation is for $S/db" chancery-agent join -dir web <for-db

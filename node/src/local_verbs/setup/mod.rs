@@ -273,6 +273,10 @@ fn start(machine: &mut Machine<'_>, config: &Config, next: &str) -> anyhow::Resu
         written.cluster.join_token_file = None;
         app::check_start(&written).map_err(|problems| errors(&path, problems))?;
     }
+    if !machine.is_dry_run() {
+        // An earlier run may have been killed before it did that.
+        app::give_to_owner(&config.data_dir);
+    }
     let socket = &config.api.admin_socket;
     let needs_certificate = || has_offline_ca(config) && is_certificate_overdue(socket);
     machine.start_until(socket, &["chancery-backup.timer"], needs_certificate)?;
