@@ -201,6 +201,9 @@ fn select(txn: &mut Txn<'_>, mut rotation: Rotation) -> Result<Rotation, StoreEr
     if rotation.is_after_theft() {
         end_access(txn, &rotation.spared_sign_in)?;
         close_intents(txn, &rotation)?;
+        if rotation.replaces_stolen_root() {
+            remove_appended(txn)?;
+        }
         // Downstream clusters learn of the theft with the next bundle.
         txn.bundle_changed()?;
     }
@@ -260,6 +263,16 @@ pub(super) fn end_access(txn: &mut Txn<'_>, spared_sign_in: &[u8]) -> Result<(),
     }
     for token in txn.node_tokens()? {
         txn.remove_node_token(&token.sha256);
+    }
+    Ok(())
+}
+
+/// The thief may have appended an authority of its own, which could sign for any SPIFFE ID.
+fn remove_appended(txn: &mut Txn<'_>) -> Result<(), StoreError> {
+    for key in txn.bundle_authorities()? {
+        if key.is_appended() {
+            txn.remove_bundle_authority(&key);
+        }
     }
     Ok(())
 }

@@ -146,6 +146,11 @@ impl BundleAuthority {
         (self.kind(), &self.id, &self.der)
     }
 
+    /// Whether an administrator appended it.
+    pub fn is_appended(&self) -> bool {
+        !self.upstream && self.publisher.is_empty()
+    }
+
     /// Whether it is a JWT or WIT key that a downstream server published.
     pub fn is_published_key(&self) -> bool {
         self.kind().signs_tokens() && !self.publisher.is_empty()

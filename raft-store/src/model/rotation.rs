@@ -204,6 +204,11 @@ impl Rotation {
                 || self.downstream.contains(&key.publisher))
     }
 
+    /// Whether it replaces a stolen root, with which the thief had the rights of an administrator.
+    pub fn replaces_stolen_root(&self) -> bool {
+        self.is_after_theft() && self.kinds.contains(&AuthorityKind::X509.into())
+    }
+
     /// Whether a person has confirmed this member at its present address, or has invited it on the called server.
     pub fn confirms(&self, member: &Member) -> bool {
         self.confirmed.contains(&ConfirmedServer::of(member))

@@ -1,8 +1,10 @@
 //! The record of a rotation. The model of trust runs whole rotations.
 
-use chancery_raft_store::command::{BeginRotation, EndRotation, RemoveStolenMember};
+use chancery_raft_store::command::{AppendBundle, BeginRotation, EndRotation, RemoveStolenMember};
 use chancery_raft_store::model::AuthorityStatus::{Active, Revoked};
-use chancery_raft_store::model::{AuthorityKind, ConfirmedServer, Goal, Rotation, RotationReason};
+use chancery_raft_store::model::{
+    AuthorityKind, BundleAuthority, ConfirmedServer, Goal, Rotation, RotationReason,
+};
 
 use super::authorities::{authority, begin, draft, name, record};
 use super::*;
@@ -71,6 +73,31 @@ fn begin_rotation_after_theft_takes_over_and_counts_the_prepared_key() {
     for cancels in [true, false] {
         assert_eq!(world.refused(end(&world, cancels)), Refusal::Conflict);
     }
+}
+
+#[test]
+fn begin_rotation_after_theft_of_the_root_removes_appended_authorities() {
+    let appended = |kind: AuthorityKind| BundleAuthority {
+        kind: kind.into(),
+        id: "appended".into(),
+        der: vec![7],
+        ..BundleAuthority::default()
+    };
+    let count = |world: &World| world.ask(|txn| txn.bundle_authorities()).len();
+    let mut world = world();
+    world.ok(Command::AppendBundle(AppendBundle {
+        authorities: vec![appended(AuthorityKind::X509), appended(AuthorityKind::Jwt)],
+    }));
+    world.ok(start(RotationReason::Planned));
+    world.ok(Command::BeginRotation(BeginRotation {
+        kinds: vec![AuthorityKind::Jwt.into()],
+        ..after_theft()
+    }));
+    assert_eq!(count(&world), 2);
+
+    world.ok(start(RotationReason::Compromised));
+
+    assert_eq!(count(&world), 0);
 }
 
 #[test]

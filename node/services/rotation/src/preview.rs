@@ -269,6 +269,10 @@ fn disrupted(
             .map(|key| &key.publisher)
             .chain(&rotation.downstream),
     );
+    let appended = directory
+        .federation()
+        .authorities()
+        .filter(|key| key.is_appended() && rotation.replaces_stolen_root());
     // No names: a viewer may read this plan, but may not list sign-ins.
     let sign_ins = directory
         .access()
@@ -300,6 +304,9 @@ fn disrupted(
         ),
         list_by(publishers.into_iter(), |path| directory.spiffe_id(path)).map(|ids| {
             format!("Workloads of these downstream servers: {ids}. Their tokens are refused until they have new ones.")
+        }),
+        list_by(appended, |key| format!("{:.48}", key.id)).map(|ids| {
+            format!("Workloads with SVIDs of these appended authorities, which leave the trust bundle: {ids}. Add yours again with `chancery migrate trust` or `chancery bundle append`.")
         }),
     ];
     groups.into_iter().flatten().collect()
@@ -393,7 +400,7 @@ pub(crate) fn recent(directory: &Directory, facts: &Facts) -> Vec<String> {
     let keys = directory
         .federation()
         .authorities()
-        .filter(|key| !key.upstream && key.publisher.is_empty());
+        .filter(|key| key.is_appended());
     let groups = [
         (
             "Hosts that joined in the last week (`chancery host list`)",
@@ -418,7 +425,7 @@ pub(crate) fn recent(directory: &Directory, facts: &Facts) -> Vec<String> {
             }),
         ),
         (
-            "Keys that were appended to the trust bundle (`chancery bundle show`)",
+            "Keys that were appended to the trust bundle, which leave it when the root is replaced (`chancery bundle show`)",
             list_by(keys, |key| format!("{:.48}", key.id)),
         ),
     ];
