@@ -6,7 +6,7 @@ use chancery_api::chancery::peer::v1 as wire;
 use chancery_api::chancery::peer::v1::bootstrap_server::Bootstrap;
 use chancery_grpc_service::grpc_service;
 use chancery_raft_store::command::{AdmitMember, Command, NoteRemovedServer, Refusal};
-use chancery_raft_store::model::{AuthorityScope, RemovedServer};
+use chancery_raft_store::model::{AuthorityScope, Member, RemovedServer};
 use chancery_transport::{PeerConnection, PeerTls, PinPolicy, Role, proof, verify_proof};
 use tonic::{Request, Response, Status};
 
@@ -341,11 +341,10 @@ impl Bootstrap for Admission {
         let outcome = self.proposer.propose(admit, ADMIT_LIMIT).await;
         let outcome = outcome.map_err(|e| Status::unavailable(e.to_string()))?;
         let outcome = outcome.accepted().map_err(|refusal| match refusal {
-            Refusal::AlreadyExists => Status::already_exists(format!(
-                "a member with another key has the address {}; remove that member first (chancery cluster remove), \
-                 or invite this server with `chancery invite server -replaces ID`",
-                asked.peer_address
-            )),
+            Refusal::AlreadyExists => {
+                let directory = self.consensus.registry().read();
+                address_taken(&asked.peer_address, directory.members().map(|member| &**member))
+            }
             Refusal::TokenUnknown => unknown_token(),
             Refusal::TokenExpired => Status::permission_denied(
                 "the node token has expired; run `chancery invite server` on a member, and `chancery join` on the new server",
@@ -425,10 +424,45 @@ impl Bootstrap for Admission {
     }
 }
 
+/// The error for a node that wants to join at the address of a member.
+fn address_taken<'a>(address: &str, mut members: impl Iterator<Item = &'a Member>) -> Status {
+    // A replacement may have the address of the member that it replaces, and no invitation replaces both.
+    let replacement = members.find(|member| member.peer_address == address && member.replaces != 0);
+    Status::already_exists(match replacement {
+        Some(member) => format!(
+            "node {id}, which has not yet replaced node {old}, has the address {address} and another key; if it is lost, \
+             run `chancery cluster remove {id}`, and invite this server with `chancery invite server -replaces {old}`",
+            id = member.node_id,
+            old = member.replaces
+        ),
+        None => format!(
+            "a member with another key has the address {address}; remove that member first (chancery cluster remove), \
+             or invite this server with `chancery invite server -replaces ID`"
+        ),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::formation::VERSION;
+
+    #[test]
+    fn address_taken_by_an_unfinished_replacement_says_to_remove_it() {
+        let member = |node_id, replaces| Member {
+            node_id,
+            replaces,
+            peer_address: "node-3:8082".into(),
+            ..Member::default()
+        };
+        let members = [member(3, 0), member(4, 3)];
+        let both = address_taken("node-3:8082", members.iter());
+        for advice in ["`chancery cluster remove 4`", "-replaces 3`"] {
+            assert!(both.message().contains(advice), "{both}");
+        }
+        let one = address_taken("node-3:8082", members.iter().take(1));
+        assert!(one.message().ends_with("-replaces ID`"), "{one}");
+    }
 
     #[test]
     fn check_words_unprintable_address_is_refused() {
