@@ -80,8 +80,6 @@ class ToolServer:
             # A connection can last longer than the certificate that opened it.
             if spiffe_id is None or certificate.not_valid_after_utc.timestamp() < time.time():
                 raise InvalidTokenError("the client certificate is not an SVID, or has expired")
-            # A lock can also begin after the handshake.
-            self._source.locks.check_certificate(spiffe_id, certificate)
             return Caller(spiffe_id, "x509", str(certificate.serial_number))
         wit = self._verifier.verify(lambda name: request.headers.getall(name, []), url)
         rights = wit.get("chancery_swarm", {})

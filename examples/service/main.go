@@ -86,17 +86,34 @@ func serve() error {
 	if err != nil {
 		return err
 	}
+	listOrders := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "no orders") })
 	withTLS := &http.Server{
 		Addr:        *tlsAddress,
 		TLSConfig:   tlsconfig.MTLSServerConfig(certificates, certificates, tlsconfig.AuthorizeID(shop)),
-		Handler:     http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "no orders") }),
+		Handler:     untilExpiry(listOrders),
 		ReadTimeout: timeout,
 	}
-	withTokens := &http.Server{Addr: *tokenAddress, Handler: requireToken(tokens, withTLS.Handler), ReadTimeout: timeout}
+	withTokens := &http.Server{Addr: *tokenAddress, Handler: requireToken(tokens, listOrders), ReadTimeout: timeout}
 	failed := make(chan error, 2)
 	go func() { failed <- withTLS.ListenAndServeTLS("", "") }()
 	go func() { failed <- withTokens.ListenAndServe() }()
 	return <-failed
+}
+
+// untilExpiry ends a connection with the caller's SVID. TLS checks the SVID only in the handshake.
+func untilExpiry(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		left := time.Until(r.TLS.PeerCertificates[0].NotAfter)
+		// The server closes a connection that is idle for the timeout. So the caller reconnects in time, with its new SVID.
+		if left < 2*timeout {
+			w.Header().Set("Connection", "close")
+		}
+		if left < 0 {
+			http.Error(w, "the SVID of this connection has expired; connect again", http.StatusUnauthorized)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 // requireToken passes on the requests that have a valid JWT-SVID of the shop.

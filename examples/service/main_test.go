@@ -4,6 +4,7 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/x509"
 	"net/http"
 	"net/http/httptest"
 	"testing"
@@ -36,6 +37,26 @@ func TestRequireTokenAdmitsOnlyTheShop(t *testing.T) {
 		handler.ServeHTTP(response, request)
 		if response.Code != test.status {
 			t.Errorf("%v: status %d", test, response.Code)
+		}
+	}
+}
+
+func TestUntilExpiryEndsTheConnectionWithTheSVID(t *testing.T) {
+	handler := untilExpiry(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	for _, test := range []struct {
+		left       time.Duration
+		status     int
+		connection string
+	}{
+		{time.Hour, 200, ""},
+		{2*timeout - time.Second, 200, "close"},
+		{-time.Second, 401, "close"},
+	} {
+		request, response := httptest.NewRequest("GET", "https://orders/", nil), httptest.NewRecorder()
+		request.TLS.PeerCertificates = []*x509.Certificate{{NotAfter: time.Now().Add(test.left)}}
+		handler.ServeHTTP(response, request)
+		if response.Code != test.status || response.Header().Get("Connection") != test.connection {
+			t.Errorf("%v: status %d, headers %v", test, response.Code, response.Header())
 		}
 	}
 }

@@ -5,6 +5,7 @@ import inspect
 import os
 import ssl
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -12,7 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from .errors import ChanceryError, VerificationError
+from .errors import CannotVerifyError, ChanceryError, VerificationError
 from .locks import Locks
 
 _MFD_CLOEXEC = 1
@@ -33,7 +34,7 @@ type Current[T] = T | Callable[[], T]
 def client_context(roots: Current[bytes], server_id: str, svid: Current[Svid] | None = None, *, locks: Locks | None = None) -> ssl.SSLContext:
     """Returns a context that connects only to `server_id`. `roots` is the bundle of its trust domain, in DER.
 
-    With `locks` the handshake fails if the server is locked, or its certificate was issued before a rekey.
+    With `locks` a connection fails once the server is locked, or if its certificate was issued before a rekey.
     """
     context = _load(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), *_current(roots, svid))
     context.check_hostname = False  # OpenSSL still verifies the chain.
@@ -52,7 +53,7 @@ def server_context(
     """Returns a context that admits only clients for whose SPIFFE ID `accept` returns true.
 
     Without `accept` it verifies a client's certificate if there is one, and the application must authorize each request.
-    With `locks` the handshake fails if the client is locked, or its certificate was issued before a rekey.
+    With `locks` a connection fails once the client is locked, or if its certificate was issued before a rekey.
     """
     if inspect.iscoroutinefunction(accept):
         raise TypeError("`accept` runs during the handshake, and cannot be async")
@@ -77,6 +78,21 @@ def spiffe_id(certificate: x509.Certificate) -> str | None:
         return None
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     return uris[0] if len(uris) == 1 and uris[0].startswith("spiffe://") and not is_ca else None
+
+
+@dataclass(frozen=True)
+class _Peer:
+    spiffe_id: str
+    certificate: x509.Certificate
+
+
+def _peer(der: bytes | None) -> _Peer | None:
+    """Returns None unless the verified certificate is a workload's SVID."""
+    if not der:
+        return None
+    certificate = x509.load_der_x509_certificate(der)
+    found = spiffe_id(certificate)
+    return _Peer(found, certificate) if found else None
 
 
 class _ServerContext(ssl.SSLContext):
@@ -148,32 +164,38 @@ def _wrap_handshake(
 ) -> None:
     """Gives each connection of the context the certificate and the roots of `renewed`. It keeps all other settings.
 
-    Before the connection transfers data, it checks the locks and calls `check` with its peer's SPIFFE ID.
+    Before the connection transfers data, it checks the locks and calls `check` with its peer's SPIFFE ID. It checks the locks
+    again at each read and write, because a peer can keep a connection open for longer than any SVID lasts.
     """
 
-    def check_peer(certificate: x509.Certificate | None) -> None:
-        found = spiffe_id(certificate) if certificate else None
-        if locks and certificate and found:
+    def check_locks(peer: _Peer | None, *tolerated: type[VerificationError]) -> None:
+        if locks and peer:
             try:
-                locks.check_certificate(found, certificate)
+                with suppress(*tolerated):
+                    locks.check_certificate(peer.spiffe_id, peer.certificate)
             except VerificationError as error:
                 raise ssl.SSLCertVerificationError(1, str(error)) from error
-        check(found)
 
     def with_check(base: Any) -> Any:
         def do_handshake(self: Any, *args: Any, **kwargs: Any) -> None:
             if not self.has_begun_handshake:
                 self.context, self.has_begun_handshake = renewed(), True
             base.do_handshake(self, *args, **kwargs)
-            der = self.getpeercert(binary_form=True)
-            check_peer(x509.load_der_x509_certificate(der) if der else None)
+            peer = self.spiffe_peer = _peer(self.getpeercert(binary_form=True))
+            check_locks(peer)
+            check(peer.spiffe_id if peer else None)
             self.has_checked_peer = True
 
         def after_handshake(name: str) -> Any:
             def method(self: Any, *args: Any, **kwargs: Any) -> Any:
                 if not self.has_checked_peer:
                     self.do_handshake()
-                return getattr(base, name)(self, *args, **kwargs)
+                # Only a known lock or rekey ends an open connection, not a doubt.
+                check_locks(self.spiffe_peer, CannotVerifyError)
+                result = getattr(base, name)(self, *args, **kwargs)
+                if name == "read":  # A blocking read may have waited since before the lock.
+                    check_locks(self.spiffe_peer, CannotVerifyError)
+                return result
 
             return method
 

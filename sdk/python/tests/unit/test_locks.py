@@ -69,6 +69,7 @@ def handshake(client_context, server_context):
             side.do_handshake()
     client.do_handshake()
     server.do_handshake()
+    return client, server
 
 
 async def test_check_locked_or_rekeyed_id_refuses_exactly_that_id(api):
@@ -176,6 +177,28 @@ async def test_source_context_locked_or_rekeyed_peer_fails_the_handshake(api, ro
         api.send(WATCH, change({AGENT: issued_at}))
         await eventually("the earlier rekey", lambda: not refuses(source.locks, AGENT, issued_at))
         connect()
+
+
+@pytest.mark.parametrize("issued_before", [LOCKED, LOCKED - 1], ids=["lock", "rekey"])
+@pytest.mark.parametrize("role", ["client", "server"])
+async def test_source_context_peer_refused_after_the_handshake_transfers_nothing(api, role, issued_before):
+    api.send(WATCH, change())
+    async with source_of(api) as source:
+        if role == "client":
+            own, peer = handshake(source.client_context(AGENT), tls.server_context(ROOTS, PEER))
+        else:
+            peer, own = handshake(tls.client_context(ROOTS, TOOLS, PEER), source.server_context(AGENT.__eq__))
+        api.send(WATCH, PERMISSION_DENIED)
+        await eventually("the denial", lambda: source.locks._doubt)
+        peer.write(b"first")
+        assert own.read() == b"first"
+
+        api.send(WATCH, change({AGENT: issued_before}))
+        await eventually("the refusal", lambda: refuses(source.locks, AGENT))
+        peer.write(b"second")
+        for transfer in (own.read, lambda: own.write(b"secret")):
+            with pytest.raises(ssl.SSLCertVerificationError, match=AGENT):
+                transfer()
 
 
 async def test_access_token_verify_locked_or_rekeyed_agent_raises_revoked(api, monkeypatch):
