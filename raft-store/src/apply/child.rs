@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use super::bundle::named;
-use super::{Ruling, retirement};
+use super::{Ruling, retirement, rotation};
 use crate::command::{NoteChild, Outcome, PruneChildren, Refusal, RetireChild};
 use crate::model::{
     AuditCheckpoint, AuthorityKind, AuthorityStatus, BundleAuthority, Child, ChildStanding,
@@ -21,7 +21,7 @@ use crate::view::Txn;
 const REMOVED_MAX: usize = 256;
 /// CA certificates that are searched for servers that are gone. If there are more, no server counts
 /// as gone.
-const CAS_MAX: usize = 50_000;
+pub(super) const CAS_MAX: usize = 50_000;
 
 pub(super) fn note(txn: &mut Txn<'_>, command: &NoteChild) -> Ruling {
     let Some(reported) = command.child.as_ref().filter(|child| is_complete(child)) else {
@@ -237,6 +237,7 @@ pub(super) fn retire(txn: &mut Txn<'_>, command: &RetireChild) -> Ruling {
         }
         None => remove_keys(txn, keys)?,
     };
+    rotation::note_retired_cluster(txn, &command.path, &command.cluster_id)?;
     Ok(Ok(Outcome {
         pruned,
         ..Outcome::default()

@@ -1,6 +1,7 @@
 //! The record of a rotation. These commands say what is wanted; the leader's planner takes the steps with the
 //! commands of [`super::authority`].
 
+use super::child::CAS_MAX;
 use super::{Ruling, authority};
 use crate::command::{
     Actor, AuthorityName, BeginRotation, EndRotation, NoteDownstreamKey, NoteRemovedServer,
@@ -437,6 +438,26 @@ pub(super) fn note_stopped_agent(txn: &mut Txn<'_>, agent: &Agent) -> Result<(),
         || !agent.downstream_keys.is_empty()
         || entries.iter().any(|entry| entry.downstream);
     match is_server {
+        true => begin_again(txn),
+        false => Ok(()),
+    }
+}
+
+/// Call it when a person retires a downstream cluster, which may be a thief's copy. It must not keep a CA of the new root.
+pub(super) fn note_retired_cluster(
+    txn: &mut Txn<'_>,
+    path: &str,
+    cluster_id: &str,
+) -> Result<(), StoreError> {
+    let all = txn.rotations()?;
+    let Some(open) = all.open().filter(|open| open.replaces_stolen_root()) else {
+        return Ok(());
+    };
+    let has_new_ca = txn.downstream_cas(CAS_MAX)?.iter().any(|ca| {
+        let is_old = open.authorities.iter().any(|old| old.id == ca.authority_id);
+        ca.caller_path == path && ca.cluster_id == cluster_id && !is_old
+    });
+    match has_new_ca {
         true => begin_again(txn),
         false => Ok(()),
     }

@@ -1,12 +1,12 @@
 //! Downstream clusters: their records, and when their published keys leave the bundle.
 
 use chancery_raft_store::command::{
-    AppendBundle, AuthorityName, DepartmentName, EnrolDepartment, NoteChild, PruneChildren,
-    RecordDownstreamCa, RetireChild,
+    AppendBundle, AuthorityName, BeginRotation, DepartmentName, EnrolDepartment, NoteChild,
+    PruneChildren, RecordDownstreamCa, RetireChild,
 };
 use chancery_raft_store::model::{
     Authority, AuthorityKind, AuthorityStatus, BundleAuthority, BundleBounds, Child, Department,
-    DownstreamCa, Entry, RetiredCluster, Succession,
+    DownstreamCa, Entry, RetiredCluster, RotationReason, Succession,
 };
 use chancery_raft_store::view::Table;
 use chancery_raft_store::{ChangeKind, Command, Directory, Refusal};
@@ -422,6 +422,42 @@ fn retire_child_with_an_entry_refuses_only_that_cluster() {
         Refusal::Breach
     );
     world.ok(publish("/nested", "c-2", "k4", NOW + HOUR));
+}
+
+#[test]
+fn retire_child_with_a_ca_of_the_new_root_restarts_the_rotation_after_a_theft() {
+    let is_new_root_compromised = |world: &World| {
+        let root = world.ask(|t| t.authority(AuthorityKind::X509.into(), "new"));
+        root.unwrap().compromised
+    };
+    let mut world = world();
+    world.ok(note(child("/nested", CLUSTER), &[]));
+    world.ok(note(child("/nested", "copy"), &[]));
+    world.ok(ca("/nested", NOW + HOUR));
+    world.ok(Command::BeginRotation(BeginRotation {
+        reason: RotationReason::Compromised.into(),
+        kinds: vec![AuthorityKind::X509.into()],
+        ..BeginRotation::default()
+    }));
+    put_authority(&mut world, &authority(AuthorityKind::X509, "new"));
+    world.ok(Command::RecordDownstreamCa(RecordDownstreamCa {
+        ca: Some(DownstreamCa {
+            caller_path: "/nested".into(),
+            entry_id: "nested".into(),
+            authority_id: "new".into(),
+            serial: "8".into(),
+            subject_key_id: "0c".into(),
+            issued_at: NOW - 1,
+            expires_at: NOW + HOUR,
+            cluster_id: "copy".into(),
+            released: false,
+        }),
+    }));
+
+    world.ok(retire("/nested", CLUSTER));
+    assert!(!is_new_root_compromised(&world));
+    world.ok(retire("/nested", "copy"));
+    assert!(is_new_root_compromised(&world));
 }
 
 #[test]

@@ -287,7 +287,7 @@ without_force() {
     mkdir stolen
     cp till/svid.0.pem stolen/svid.pem
     eventually at 1 lock -server shop/3 -reason test -dryRun
-    refuses 'has never reached' at 1 lock -server shop/9 -reason test
+    refuses 'no record of node 9' at 1 lock -server shop/9 -reason test
     kill -STOP "${PID[4]}"
     lock() { at 1 lock -server shop/3 -reason test -confirmServer 1 -confirmServer 2 -wait 5m -output json >locked; }
     # The command waits 12 s for the removal, and on a busy machine the department needs longer to elect a leader.

@@ -39,7 +39,7 @@ kinds! {
         runbook: "runbooks/a-stolen-host.md#a-server";
     DEPARTMENT_CLUSTER_CONTESTED: "department_cluster_contested", Critical,
         meaning: "Two clusters report as the same department. Only one of them gets CA certificates.",
-        remedy: "Run `chancery cluster retire-child ID` for the wrong one. If a thief may have recovered a copy, also run `chancery lock -server` for the stolen server.",
+        remedy: "Run `chancery cluster retire-child ID` for the wrong one. If a thief may have recovered a copy, then run `chancery lock -server` for the stolen server.",
         runbook: "runbooks/downstream-clusters.md#two-clusters-in-one-department";
     DEPARTMENT_WITHOUT_SERVERS: "department_without_servers", Warning,
         meaning: "A department has a cluster, but this cluster knows none of its servers, for example because they joined after the backup that was restored here. The department gets no new CA certificates, limits or locks.",

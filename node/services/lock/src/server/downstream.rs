@@ -9,7 +9,7 @@ use chancery_department::health;
 use chancery_department::sight::Sight;
 use chancery_inspect::host_names::{self, host_name};
 use chancery_raft_store::command::{BeginRotation, ReportStolenServer};
-use chancery_raft_store::model::{Agent, DownstreamMember};
+use chancery_raft_store::model::{Agent, ChildStanding, Department, DownstreamMember};
 use chancery_raft_store::{Command, Directory};
 use tonic::Status;
 
@@ -164,16 +164,12 @@ fn find(directory: &Directory, name: &str) -> Result<(Arc<Agent>, String), Statu
         None => host_names::find(directory, &Sight::default(), name)?
             .and_then(|path| directory.agent(&path)),
     };
-    let agent = agent.ok_or_else(|| {
-        Status::not_found(
-            match by_node {
-Some((department, node_id)) => format!(
-"node {node_id} of department {0} has never reached this cluster; check the ID with `chancery member list` there. If it is \
- right, run `chancery lock -server {node_id}` there, and then `chancery rotate -compromised -downstream {1}` here",
-department.name, directory.spiffe_id(&department.server_path())),
-None => "server not found; name a node ID of `chancery member list`, or DEPARTMENT/NODE, or a department's server in `chancery host list`".to_owned(),
-},
-        )
+    let agent = agent.ok_or_else(|| match by_node {
+        Some((department, node_id)) => unknown_node(directory, department, node_id),
+        None => Status::not_found(
+            "server not found; name a node ID of `chancery member list`, or DEPARTMENT/NODE, or a department's server in \
+             `chancery host list`",
+        ),
     })?;
     let entry = directory
         .authorized_entries(&agent.path)
@@ -183,6 +179,27 @@ None => "server not found; name a node ID of `chancery member list`, or DEPARTME
         Status::failed_precondition("that host is no server; use `chancery lock -host`")
     })?;
     Ok((Arc::clone(agent), entry.spiffe_path.to_string()))
+}
+
+/// A server is on record with another node ID once a cluster that was recovered from its disk has taken over. If that
+/// is a thief's cluster, a rotation would give it a CA of the new root.
+fn unknown_node(directory: &Directory, department: &Department, node_id: u64) -> Status {
+    let (name, path) = (&department.name, department.server_path());
+    let has_several_clusters = directory
+        .children_of(&path)
+        .any(|child| !child.is_current() && child.standing() != ChildStanding::Retired);
+    let first_step = match has_several_clusters {
+        true => {
+            "A thief's copy of it may have taken the department over. First find each cluster that is not the department's \
+             in `chancery cluster children`, and run `chancery cluster retire-child` for it. Then"
+        }
+        false => "Check the ID with `chancery member list` there. If it is right,",
+    };
+    Status::not_found(format!(
+        "this cluster has no record of node {node_id} of department {name}. {first_step} run `chancery lock -server {node_id}` \
+         in the department, and `chancery rotate -compromised -downstream {}` here",
+        directory.spiffe_id(&path)
+    ))
 }
 
 /// The other servers with this path, each with the path of its agent, except founders that this cluster has enrolled.
