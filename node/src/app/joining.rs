@@ -101,6 +101,14 @@ fn configured_ways(config: &Config) -> anyhow::Result<Ways> {
             );
             None
         }
+        // `init` names the file for a later `join`, and does not write it.
+        Some(path) if matches!(path.try_exists(), Ok(false)) => bail!(
+            "{} has no data of a cluster, and [cluster] join_token_file {} does not exist. If this server has lost its \
+             data, check that its disk is mounted. To join a cluster, run `chancery invite server` on a member, and \
+             `chancery join` here; if no member is left, restore a backup",
+            config.data_dir.display(),
+            path.display()
+        ),
         Some(path) => Some(read_token(path)?),
         None => None,
     };

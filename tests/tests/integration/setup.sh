@@ -66,6 +66,9 @@ old_host() {
     prints already init 2
     test "$(stat -c %u 2/chancery.data/identity)" = 1
     chown -R 0 2/chancery.data
+    mv 2/chancery.data unmounted
+    refuses 'has no data of a cluster' timeout 120 chancery run -config 2/chancery.toml
+    rm -rf 2/chancery.data; mv unmounted 2/chancery.data
     launch 2; first
     host 1 web ''
     at 1 invite host db >for-db
