@@ -13,7 +13,16 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from jwt.algorithms import ECAlgorithm
 from mcp.server.mcpserver import MCPServer
 
-from chancery_sdk import AccessTokenVerifier, CannotVerifyError, InvalidTokenError, WitVerifier, _issuer_keys, _messages, revocations
+from chancery_sdk import (
+    AccessTokenVerifier,
+    CannotVerifyError,
+    ConfigurationError,
+    InvalidTokenError,
+    WitVerifier,
+    _issuer_keys,
+    _messages,
+    revocations,
+)
 from chancery_sdk._proofs import proof_token
 from chancery_sdk.mcp import McpAuthMiddleware
 
@@ -153,11 +162,16 @@ async def test_middleware_tool_scopes_decide_by_the_body(verifier, monkeypatch, 
         assert (await http.post(RESOURCE, content=body)).status_code == 503
 
 
-async def test_middleware_unknown_name_in_tool_scopes_warns(verifier, caplog):
+async def test_middleware_unknown_name_in_tool_scopes_fails_the_start(verifier):
     server = MCPServer("tools")
     server.add_tool(lambda: "", name="publish-text")
-    await McpAuthMiddleware(server, verifier, tool_scopes={"publish_text": ["a"], "publish-text": ["a"]})._warn_of_unknown_tools()
-    assert [record.args[0] for record in caplog.records if "tool_scopes" in record.msg] == ["publish_text"]
+    app = McpAuthMiddleware(server, verifier, tool_scopes={"publish_text": ["a"], "publish-text": ["a"]})
+    received, sent = asyncio.Queue(), asyncio.Queue()
+    for event in ("startup", "shutdown"):
+        received.put_nowait({"type": f"lifespan.{event}"})
+    with pytest.raises(ConfigurationError, match=r"names \['publish_text'\]"):
+        await app({"type": "lifespan"}, received.get, sent.put)
+    assert sent.get_nowait()["type"] == "lifespan.startup.failed"
 
 
 def test_wit_verify_replayed_or_odd_tokens_raises_invalid_token(rng):

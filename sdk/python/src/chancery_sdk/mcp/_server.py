@@ -1,7 +1,6 @@
 """Verifies the callers of an MCP server."""
 
 import json
-import logging
 from collections.abc import Mapping, MutableMapping, Sequence
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -18,7 +17,6 @@ from ..asgi import CALLER_KEY, App, AuthMiddleware, Receive, Scope, Send, send_j
 from ..errors import ConfigurationError, InsufficientScopeError, VerificationError
 
 _LOOPBACK = ("127.0.0.1:*", "localhost:*", "[::1]:*")
-_log = logging.getLogger("chancery_sdk")
 
 
 class McpAuthMiddleware(AuthMiddleware):
@@ -26,6 +24,7 @@ class McpAuthMiddleware(AuthMiddleware):
 
     `app` may also be the result of `MCPServer.streamable_http_app`; see `transport_security`. `tool_scopes` has further
     scopes by the name of a tool. To find the tool it reads the request's body, which may have `max_body_bytes`.
+    An `MCPServer` does not start if it lacks one of these tools.
     """
 
     def __init__(
@@ -50,17 +49,21 @@ class McpAuthMiddleware(AuthMiddleware):
         self._max_body_bytes = max_body_bytes
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] == "lifespan":
-            await self._warn_of_unknown_tools()
+        if scope["type"] == "lifespan" and (problem := await self._check_tool_names()):
+            # After an exception alone, an ASGI server would start without the lifespan protocol.
+            await receive()
+            await send({"type": "lifespan.startup.failed", "message": problem})
+            raise ConfigurationError(problem)
         await super().__call__(scope, receive, send)
 
-    async def _warn_of_unknown_tools(self) -> None:
-        """A mistyped name leaves the intended tool open. It is no error, because a server may add tools later."""
+    async def _check_tool_names(self) -> str | None:
+        """Returns the problem if `tool_scopes` has a mistyped or outdated name, which would leave the intended tool open."""
         if self._server is None or not self._tool_scopes:
-            return
+            return None
         tools = {tool.name for tool in await self._server.list_tools()}
-        for name in sorted(self._tool_scopes.keys() - tools):
-            _log.warning("tool_scopes protects nothing with %r, because the server has no such tool; its tools are %s", name, sorted(tools))
+        if unknown := self._tool_scopes.keys() - tools:
+            return f"tool_scopes names {sorted(unknown)}, but the tools are {sorted(tools)}; correct it, or add the tools before the start"
+        return None
 
     async def _forward(self, scope: Scope, receive: Receive, send: Send, caller: Caller, token: str) -> None:
         # With this the SDK ties a session to the agent that opened it, and `get_access_token` works.
