@@ -40,7 +40,7 @@ pub(crate) static PRESETS: [Preset; 6] = [
         recorded: "run_id run_attempt sha user_login=actor",
         ..BASE
     },
-    // Its `ref` is the same for a branch and a tag.
+    // Its `ref` is the same for a branch and a tag. A job gets one token, which expires with the job's timeout.
     Preset {
         name: "gitlab",
         issuer: Some("https://gitlab.com"),
@@ -48,6 +48,7 @@ pub(crate) static PRESETS: [Preset; 6] = [
         selectors: "project_id project_path ref_path ref_type ref_protected environment environment_protected pipeline_source",
         identifying: "project_id project_path",
         recorded: "pipeline_id job_id sha user_login",
+        max_token_age_hours: 24,
         ..BASE
     },
     // The kubelet replaces a token at 80 % of its lifetime, or after a day.

@@ -50,7 +50,7 @@ const KEYS: &[Key] = &[
     key("claims", Kind::Other("table of strings or lists of strings"), Absent("required, except with the presets `aws` and `kubernetes`"), "Claims that every token must have, each with one of these values. A claim that is a list must contain one."),
     key("selectors", Kind::Other("table of strings"), Absent("those of the preset"), "The claim for each selector `token:NAME:VALUE`, in addition to the preset's. A nested claim is a JSON Pointer. A list gives one selector for each element."),
     key("identifying", Kind::Texts { items_max: CLAIMS_MAX }, Absent("those of the preset"), "Names of the selectors that identify a job. An entry without one of them matches nothing."),
-    key("max_token_age", Kind::Duration { min: SECOND, max: DAY }, Absent("an hour; a day with the presets `azure` and `kubernetes`"), "Older tokens are refused, even if they have not expired."),
+    key("max_token_age", Kind::Duration { min: SECOND, max: DAY }, Absent("an hour; a day with the presets `azure`, `gitlab` and `kubernetes`"), "Older tokens are refused, even if they have not expired."),
     key("rate_per_job", Kind::Integer { min: 1, max: 1_000_000 }, Absent("`100`"), "Most requests a second to one server with the same identifying selectors."),
     key("ca_file", Kind::Path, Absent("the system's CAs"), "PEM file with the CA certificates of the issuer's HTTPS server."),
     key("keys_file", Kind::Path, Absent("the keys are fetched from the issuer"), "File with the issuer's keys (JWKS). Read again every five minutes, and for an unknown key."),
