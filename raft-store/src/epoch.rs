@@ -334,6 +334,10 @@ impl<'a> Conversion<'a> {
                 self.unrecorded()?.downstream_ca(&decode(table, &value)?);
                 None
             }
+            Table::Departments => {
+                self.unrecorded()?.department(&decode(table, &value)?);
+                None
+            }
             Table::Intents => closed(decode(table, &value)?),
             Table::Authorities => {
                 let authority: Authority = decode(table, &value)?;
@@ -378,7 +382,6 @@ impl<'a> Conversion<'a> {
             | Table::RevocationMinter
             | Table::ClosedOrigins | Table::HostGroups | Table::FormerEntries
             | Table::UsedProofs
-            | Table::Departments
             | Table::Bindings
             | Table::ChildHealth
             | Table::Estate

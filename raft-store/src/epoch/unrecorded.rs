@@ -1,14 +1,15 @@
 //! SVIDs and certificates that the cluster signed after it saved the state that a new epoch begins
 //! with. They are valid, but the state has no record of them.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use prost::Message as _;
 
 use super::{EpochParameters, Lifetimes};
 use crate::model::{
-    Agent, Authority, AuthorityKind, AuthorityStatus, Cluster, DownstreamCa, Entry, Holder,
-    PendingSvid,
+    Agent, Authority, AuthorityKind, AuthorityStatus, Cluster, Department, DownstreamCa, Entry,
+    Holder, PendingSvid,
 };
 use crate::store::Row;
 use crate::view::{Table, holder_key};
@@ -29,7 +30,10 @@ pub(super) struct Unrecorded {
     /// This machine's date is before that of the state, so it does not say when the old cluster ended.
     is_clock_behind: bool,
     lifetimes: Lifetimes,
-    has_downstream_entry: bool,
+    /// Paths of the entries with `downstream`.
+    downstream: BTreeSet<String>,
+    /// Paths of the servers of isolated departments. They have such entries, but get no CA certificate.
+    isolated: BTreeSet<String>,
     /// Longest lifetime of a recorded CA certificate of a downstream server.
     recorded_ca: Option<i64>,
     /// Authorities that signed, each with its expiry.
@@ -49,7 +53,8 @@ impl Unrecorded {
                 ..=now.max(newest).saturating_add(CLOCKS_APART),
             is_clock_behind: now.saturating_add(CLOCKS_APART) < newest,
             lifetimes: beginning.lifetimes,
-            has_downstream_entry: false,
+            downstream: BTreeSet::new(),
+            isolated: BTreeSet::new(),
             recorded_ca: None,
             authorities: Vec::new(),
         }
@@ -60,7 +65,17 @@ impl Unrecorded {
         let lifetimes = &mut self.lifetimes;
         lifetimes.x509_svid = lifetimes.x509_svid.max(entry.x509_svid_ttl.into());
         lifetimes.jwt_svid = lifetimes.jwt_svid.max(entry.jwt_svid_ttl.into());
-        self.has_downstream_entry |= entry.downstream;
+        if entry.downstream {
+            self.downstream
+                .insert(entry.spiffe_path.as_str().to_owned());
+        }
+    }
+
+    /// Takes in a department.
+    pub(super) fn department(&mut self, department: &Department) {
+        if department.is_isolated() {
+            self.isolated.insert(department.server_path());
+        }
     }
 
     /// Takes in a CA certificate of a downstream server.
@@ -133,15 +148,52 @@ impl Unrecorded {
 
     /// Longest lifetime of SVIDs that an authority of this kind signs.
     fn lifetime(&self, kind: AuthorityKind) -> i64 {
+        let signs_cas = !self.downstream.is_subset(&self.isolated);
         match kind {
             AuthorityKind::Jwt => self.lifetimes.jwt_svid,
             // Until the authority expires.
             AuthorityKind::Wit | AuthorityKind::Wag | AuthorityKind::Access => i32::MAX.into(),
-            AuthorityKind::X509 | AuthorityKind::Unspecified if self.has_downstream_entry => {
+            AuthorityKind::X509 | AuthorityKind::Unspecified if signs_cas => {
                 let ca = self.recorded_ca.unwrap_or(self.lifetimes.ca);
                 self.lifetimes.x509_svid.max(ca)
             }
             AuthorityKind::X509 | AuthorityKind::Unspecified => self.lifetimes.x509_svid,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lifetime_counts_ca_certificates_except_for_isolated_departments() {
+        let mut unrecorded = Unrecorded {
+            signed: 0..=0,
+            is_clock_behind: false,
+            lifetimes: Lifetimes {
+                x509_svid: 3_600,
+                ca: 86_400,
+                ..Lifetimes::default()
+            },
+            downstream: BTreeSet::new(),
+            isolated: BTreeSet::new(),
+            recorded_ca: None,
+            authorities: Vec::new(),
+        };
+        for (name, trust_domain, expected) in [("lab", "lab.test", 3_600), ("shop", "", 86_400)] {
+            let department = Department {
+                name: name.into(),
+                trust_domain: trust_domain.into(),
+                ..Department::default()
+            };
+            unrecorded.entry(&Entry {
+                spiffe_path: department.server_path().as_str().into(),
+                downstream: true,
+                ..Entry::default()
+            });
+            unrecorded.department(&department);
+            assert_eq!(unrecorded.lifetime(AuthorityKind::X509), expected, "{name}");
         }
     }
 }
