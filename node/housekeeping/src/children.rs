@@ -32,7 +32,11 @@ pub(super) fn prune_children(directory: &Directory, time: ClusterTime) -> Option
     };
     let is_orphan = |key: &BundleAuthority| {
         let by = (key.publisher.as_str(), key.cluster_id.as_str());
-        !key.is_fresh(time.unix_seconds()) && !holders.contains(&by)
+        let may_have_unrecorded_ca = directory.cluster().may_lack_downstream_cas()
+            && directory
+                .child(&key.publisher, &key.cluster_id)
+                .is_some_and(|child| child.is_reporting(time.unix_seconds()));
+        !key.is_fresh(time.unix_seconds()) && !holders.contains(&by) && !may_have_unrecorded_ca
     };
     let children = directory.children().map(|child| child.path.as_str());
     let unlisted: BTreeSet<_> = children.filter(|path| is_gone(path)).collect();
@@ -48,10 +52,12 @@ pub(super) fn prune_children(directory: &Directory, time: ClusterTime) -> Option
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use chancery_raft_store::command::FEATURE_LEVEL;
     use chancery_raft_store::model::{
-        Authority, AuthorityKind, AuthorityStatus, BundleAuthority, DownstreamCa, Entry,
+        Authority, AuthorityKind, AuthorityStatus, BundleAuthority, Cluster, DownstreamCa, Entry,
+        PastEpoch,
     };
-    use chancery_raft_store::view::Table;
+    use chancery_raft_store::view::{Table, meta};
     use prost::Message;
 
     use super::*;
@@ -125,6 +131,29 @@ mod tests {
         let row = Table::DownstreamCas.key(b"c");
         directory.absorb_row(&row, None).unwrap();
         assert_eq!(unlisted(&directory, NOW), Some(vec!["/nested".into()]));
+    }
+
+    #[test]
+    fn prune_children_after_a_restore_spares_a_cluster_that_reports() {
+        let mut directory = directory();
+        let row = Table::DownstreamCas.key(b"c");
+        directory.absorb_row(&row, None).unwrap();
+        let cluster = Cluster {
+            trust_domain: "example.org".into(),
+            feature_level: FEATURE_LEVEL,
+            past_epochs: vec![PastEpoch::default()],
+            ..Cluster::default()
+        };
+        put(&mut directory, Table::Meta, meta::CLUSTER, &cluster);
+        for (last_seen, expected) in [(NOW, None), (NOW - 3600, Some(vec![]))] {
+            let child = Child {
+                path: "/nested".into(),
+                last_seen,
+                ..Child::default()
+            };
+            put(&mut directory, Table::Children, b"/nested\0", &child);
+            assert_eq!(unlisted(&directory, NOW), expected);
+        }
     }
 
     #[test]

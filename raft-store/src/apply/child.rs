@@ -12,7 +12,7 @@ use super::{Ruling, retirement, rotation};
 use crate::command::{NoteChild, Outcome, PruneChildren, Refusal, RetireChild};
 use crate::model::{
     AuditCheckpoint, AuthorityKind, AuthorityStatus, BundleAuthority, Child, ChildStanding,
-    Department, PastEpoch, TrustedRoots,
+    Cluster, Department, PastEpoch, TrustedRoots,
 };
 use crate::store::StoreError;
 use crate::view::Txn;
@@ -161,10 +161,18 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneChildren) -> Ruling {
     }
 
     // A server that publishes keys has a CA certificate. The keys end with that certificate,
-    // whether or not another server uses the same SPIFFE ID.
+    // whether or not another server uses the same SPIFFE ID. If the record of a certificate may be
+    // missing, a cluster that still reports counts as having one.
+    let may_lack_cas = txn.cluster()?.is_some_and(Cluster::may_lack_downstream_cas);
+    let reporting: BTreeSet<_> = children
+        .iter()
+        .filter(|child| may_lack_cas && child.is_reporting(now))
+        .map(|child| (child.path.clone(), child.cluster_id.clone()))
+        .collect();
     let is_orphan = |key: &BundleAuthority| {
         let by = (key.publisher.clone(), key.cluster_id.clone());
-        let has_ca = holders.as_ref().is_none_or(|all| all.contains(&by));
+        let has_ca =
+            reporting.contains(&by) || holders.as_ref().is_none_or(|all| all.contains(&by));
         key.is_published_key() && !has_ca && !key.is_fresh(now)
     };
     let mut keys = txn.bundle_authorities()?;

@@ -197,6 +197,12 @@ impl Cluster {
         self.feature_level >= crate::command::FEATURE_LEVEL
     }
 
+    /// Whether downstream clusters may have CA certificates that it has no record of. A restore or a
+    /// recovery loses the records of those that were signed after the saved state.
+    pub fn may_lack_downstream_cas(&self) -> bool {
+        self.is_upgraded() && !self.past_epochs.is_empty()
+    }
+
     /// Its IDs before restores and recoveries, the oldest first, and then the current one.
     pub fn ids(&self) -> impl Iterator<Item = &String> {
         let past = self.past_epochs.iter().map(|epoch| &epoch.cluster_id);

@@ -169,11 +169,18 @@ impl Child {
         self.standing() == ChildStanding::Current
     }
 
+    /// Whether it counts, and has reported shortly before this Unix second.
+    pub fn is_reporting(&self, now: i64) -> bool {
+        self.is_current() && now < self.last_seen.saturating_add(Self::REPORTING_FOR)
+    }
+
     /// Whether it was enrolled, instead of attached by hand.
     pub fn is_of_department(&self) -> bool {
         self.path.starts_with(Department::SERVERS)
     }
 
+    /// Seconds for which a report counts as recent. An unchanged one is recorded every five minutes.
+    const REPORTING_FOR: i64 = 15 * 60;
     /// Most `tainted_key_ids`: as many as one SPIFFE ID can have in the bundle.
     pub const TAINTED_KEYS_MAX: usize = 256;
     /// Records at most.

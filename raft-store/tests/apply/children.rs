@@ -6,7 +6,7 @@ use chancery_raft_store::command::{
 };
 use chancery_raft_store::model::{
     Authority, AuthorityKind, AuthorityStatus, BundleAuthority, BundleBounds, Child, Department,
-    DownstreamCa, Entry, RetiredCluster, RotationReason, Succession,
+    DownstreamCa, Entry, PastEpoch, RetiredCluster, RotationReason, Succession,
 };
 use chancery_raft_store::view::Table;
 use chancery_raft_store::{ChangeKind, Command, Directory, Refusal};
@@ -337,6 +337,21 @@ fn prune_children_removes_keys_without_valid_ca() {
     assert_eq!((outcome.pruned.len(), outcome.removed), (1, 1));
     assert!(keys(&world).is_empty());
     assert!(children(&world).is_empty());
+}
+
+#[test]
+fn prune_children_after_a_restore_keeps_keys_while_their_cluster_reports() {
+    let mut world = world();
+    world.ok(publish("/nested", CLUSTER, "k", NOW + 24 * HOUR));
+    world.ok(publish("/nested", "other", "o", NOW + 24 * HOUR));
+    world.ok(note(child("/nested", CLUSTER), &["k"]));
+    world.change_cluster(|cluster| cluster.past_epochs.push(PastEpoch::default()));
+    pass(&mut world, 60);
+    world.ok(prune(&[]));
+    assert_eq!(keys(&world), ["k"]);
+    pass(&mut world, HOUR);
+    world.ok(prune(&[]));
+    assert!(keys(&world).is_empty());
 }
 
 #[test]

@@ -213,6 +213,7 @@ restored_parent() {
     fails grep -x ' *department shop' out
     start 1
     prints 4321 at 1 department show shop
+    prints "no record of the department's CA" at 1 department retire shop -dryRun
     eventually prints 'chancery invite department shop -sharedTrustDomain' at 1 status
     eventually prints 'chancery invite department shop' at 2 status
 

@@ -61,11 +61,18 @@ pub(super) fn plan(directory: &Directory, department: &Department, now: i64) -> 
     );
 
     let notes = &mut removal.report.notes;
-    notes.extend(ca_valid_until(directory, department, now).map(|until| {
+    let validity = match ca_valid_until(directory, department, now) {
+        Some(until) => Some(format!("Its CA stays valid until {}", rfc3339(until))),
+        None => may_have_unrecorded_ca(directory, department).then(|| {
+            "This cluster was restored or recovered, and has no record of the department's CA. That CA stays valid \
+             until it expires"
+                .to_owned()
+        }),
+    };
+    notes.extend(validity.map(|validity| {
         format!(
-            "Its CA stays valid until {}, and whoever has its servers' disks can sign any ID until then. Destroy the disks, or \
-             end it sooner with `chancery rotate -compromised -kind x509`.",
-            rfc3339(until)
+            "{validity}, and whoever has its servers' disks can sign any ID until then. Destroy the disks, or \
+             end it sooner with `chancery rotate -compromised -kind x509`."
         )
     }));
     notes.extend(
@@ -86,12 +93,15 @@ pub(super) fn plan(directory: &Directory, department: &Department, now: i64) -> 
     removal
 }
 
-/// Whether the department has a cluster with a valid CA that has not reported its suspension.
+/// Whether the department has a cluster that may have a valid CA, and has not reported its suspension.
 pub(super) fn may_still_issue(directory: &Directory, department: &Department, now: i64) -> bool {
     let has_ca = match department.is_isolated() {
         // It renews its own root.
         true => clusters::is_bound(directory, department),
-        false => ca_valid_until(directory, department, now).is_some(),
+        false => {
+            ca_valid_until(directory, department, now).is_some()
+                || may_have_unrecorded_ca(directory, department)
+        }
     };
     // The parent refuses a cluster that another has replaced, so that one can never confirm.
     let records = directory.departments().health().filter(|record| {
@@ -111,6 +121,13 @@ pub(super) fn may_still_issue(directory: &Directory, department: &Department, no
     has_ca && (reports.is_empty() || reports.iter().any(|report| !report.suspended))
 }
 
+/// Whether the department has a cluster whose CA a restore or a recovery may have left without a record.
+fn may_have_unrecorded_ca(directory: &Directory, department: &Department) -> bool {
+    directory.cluster().may_lack_downstream_cas()
+        && !department.is_isolated()
+        && (clusters::is_bound(directory, department) || directory.lacks_servers(department))
+}
+
 /// When the last CA expires that this cluster has signed for the department; `None` if none is valid.
 fn ca_valid_until(directory: &Directory, department: &Department, now: i64) -> Option<i64> {
     directory
@@ -118,4 +135,50 @@ fn ca_valid_until(directory: &Directory, department: &Department, now: i64) -> O
         .filter(|ca| department.has_server(&ca.caller_path) && directory.is_trusted(ca, now))
         .map(|ca| ca.expires_at)
         .max()
+}
+
+#[cfg(test)]
+mod tests {
+    use chancery_raft_store::command::FEATURE_LEVEL;
+    use chancery_raft_store::model::{Child, Cluster, PastEpoch};
+    use chancery_raft_store::view::{Table, meta};
+    use prost::Message;
+
+    use super::*;
+
+    const NOW: i64 = 1_800_000_000;
+
+    fn put(directory: &mut Directory, table: Table, key: &[u8], row: &impl Message) {
+        let row = row.encode_to_vec();
+        directory.absorb_row(&table.key(key), Some(&row)).unwrap();
+    }
+
+    #[test]
+    fn may_still_issue_without_a_recorded_ca_holds_only_after_a_restore() {
+        let department = |name: &str| Department {
+            name: name.into(),
+            prefix: format!("/{name}"),
+            ..Department::default()
+        };
+        let shop = department("shop");
+        let child = Child {
+            path: shop.server_path(),
+            ..Child::default()
+        };
+        let mut directory = Directory::default();
+        let key = format!("{}\0", child.path);
+        put(&mut directory, Table::Children, key.as_bytes(), &child);
+        assert!(!may_still_issue(&directory, &shop, NOW));
+
+        let restored = Cluster {
+            trust_domain: "example.org".into(),
+            feature_level: FEATURE_LEVEL,
+            past_epochs: vec![PastEpoch::default()],
+            ..Cluster::default()
+        };
+        put(&mut directory, Table::Meta, meta::CLUSTER, &restored);
+        assert!(may_still_issue(&directory, &shop, NOW));
+        let without_cluster = department("team");
+        assert!(!may_still_issue(&directory, &without_cluster, NOW));
+    }
 }
