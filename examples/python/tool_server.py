@@ -52,7 +52,8 @@ class ToolServer:
                 print("warning: the swarm's issuer is not known and is not checked; set --issuer", file=sys.stderr)
             runner = web.ServerRunner(web.Server(self._handle))
             await runner.setup()
-            await web.TCPSite(runner, host, port, ssl_context=self._source.server_context()).start()
+            # A caller with a WIT-SVID sends no certificate.
+            await web.TCPSite(runner, host, port, ssl_context=self._source.server_context(allow_anonymous=True)).start()
             log(event="listening", url=self._origin)
             await asyncio.Event().wait()
 

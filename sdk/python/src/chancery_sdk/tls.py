@@ -48,21 +48,34 @@ def client_context(roots: Current[bytes], server_id: str, svid: Current[Svid] | 
 
 
 def server_context(
-    roots: Current[bytes], svid: Current[Svid], accept: Callable[[str], bool] | None = None, *, locks: Locks | None = None
+    roots: Current[bytes],
+    svid: Current[Svid],
+    accept: Callable[[str], bool] | None = None,
+    *,
+    allow_anonymous: bool = False,
+    locks: Locks | None = None,
 ) -> ssl.SSLContext:
     """Returns a context that admits only clients for whose SPIFFE ID `accept` returns true.
 
-    Without `accept` it verifies a client's certificate if there is one, and the application must authorize each request.
+    Without `accept` it admits every client with an SVID, and the application must authorize each request. With
+    `allow_anonymous` it also admits clients without one, which the application must authenticate, for example by a token.
     With `locks` a connection fails once the client is locked, or if its certificate was issued before a rekey.
     """
+    if accept is not None and not callable(accept):
+        raise TypeError("`accept` must be a function of the client's SPIFFE ID, such as `lambda caller: caller in allowed`")
+    if accept is not None and allow_anonymous:
+        raise TypeError("with `allow_anonymous`, a client could avoid `accept` by sending no certificate; pass only one of them")
     if inspect.iscoroutinefunction(accept):
         raise TypeError("`accept` runs during the handshake, and cannot be async")
     context = _load(_ServerContext(ssl.PROTOCOL_TLS_SERVER), *_current(roots, svid))
-    context.verify_mode = ssl.CERT_REQUIRED if accept else ssl.CERT_OPTIONAL
+    context.verify_mode = ssl.CERT_OPTIONAL if allow_anonymous else ssl.CERT_REQUIRED
     context.num_tickets = 0  # A resumed session would skip the check against the newest roots.
 
     def check(found: str | None) -> None:
-        if accept and (found is None or inspect.isawaitable(verdict := accept(found)) or not verdict):
+        if found is None:
+            if not allow_anonymous:
+                raise ssl.SSLCertVerificationError(1, "the client's certificate is not the SVID of a workload")
+        elif accept is not None and (inspect.isawaitable(verdict := accept(found)) or not verdict):
             raise ssl.SSLCertVerificationError(1, f"the client {found!r} is not accepted")
 
     _wrap_handshake(context, _renewal(context, roots, svid), check, locks)

@@ -48,9 +48,9 @@ class SvidHolder(ABC):
         """Returns a context for mutual TLS with `server_id`. Each handshake uses the newest SVID and roots."""
         return tls.client_context(lambda: self.roots, server_id, lambda: self.svid, locks=self._peer_locks())
 
-    def server_context(self, accept: Callable[[str], bool] | None = None) -> ssl.SSLContext:
+    def server_context(self, accept: Callable[[str], bool] | None = None, *, allow_anonymous: bool = False) -> ssl.SSLContext:
         """Returns a context as `tls.server_context` does. Each handshake uses the newest SVID and roots."""
-        return tls.server_context(lambda: self.roots, lambda: self.svid, accept, locks=self._peer_locks())
+        return tls.server_context(lambda: self.roots, lambda: self.svid, accept, allow_anonymous=allow_anonymous, locks=self._peer_locks())
 
     @abstractmethod
     def _require(self) -> tuple[str, tls.Svid, bytes]:

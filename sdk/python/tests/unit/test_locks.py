@@ -169,7 +169,7 @@ async def test_source_context_locked_or_rekeyed_peer_fails_the_handshake(api, ro
     async with source_of(api) as source:
         with pytest.raises(ssl.SSLCertVerificationError, match="is locked"):
             connect()
-        handshake(tls.client_context(ROOTS, TOOLS), source.server_context())
+        handshake(tls.client_context(ROOTS, TOOLS), source.server_context(allow_anonymous=True))
         api.send(WATCH, change({AGENT: issued_at + 1}))
         await eventually("the rekey", lambda: not refuses(source.locks, AGENT, issued_at + 1))
         with pytest.raises(ssl.SSLCertVerificationError, match="issued before a rekey"):

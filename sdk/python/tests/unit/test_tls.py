@@ -12,7 +12,7 @@ TOOLS = "spiffe://example.org/tools"
 AGENT = "spiffe://example.org/swarm/s/t/a"
 
 
-def echo(server_id, client_id=None, accept=None, handshake_first=True):
+def echo(server_id, client_id=AGENT, accept=None, handshake_first=True, **options):
     """A blocking client that expects `TOOLS` sends to a server with this ID, and returns the answer."""
     server_svid, client_svid = self_signed(server_id), client_id and self_signed(client_id)
     roots = server_svid.chain[0] + (client_svid.chain[0] if client_svid else b"")
@@ -20,7 +20,7 @@ def echo(server_id, client_id=None, accept=None, handshake_first=True):
     near.settimeout(30)
 
     def serve():
-        with suppress(OSError), tls.server_context(roots, server_svid, accept).wrap_socket(far, server_side=True) as server:
+        with suppress(OSError), tls.server_context(roots, server_svid, accept, **options).wrap_socket(far, server_side=True) as server:
             server.sendall(server.recv(16))
 
     threading.Thread(target=serve, daemon=True).start()
@@ -41,13 +41,25 @@ def test_server_context_python_without_memfd_create_loads_the_key(monkeypatch):
     assert echo(TOOLS) == b"secret"
 
 
-@pytest.mark.parametrize("client_id", [None, TOOLS])
-def test_server_context_other_client_gets_no_answer(client_id):
-    assert echo(TOOLS, AGENT, AGENT.__eq__) == b"secret"
+@pytest.mark.parametrize(("client_id", "accept"), [(None, AGENT.__eq__), (TOOLS, AGENT.__eq__), (None, None), ("https://no.svid", None)])
+def test_server_context_other_client_gets_no_answer(client_id, accept):
+    assert echo(TOOLS, AGENT, accept) == b"secret"
     answer = b""
     with suppress(OSError):
-        answer = echo(TOOLS, client_id, AGENT.__eq__)
+        answer = echo(TOOLS, client_id, accept)
     assert answer == b""
+
+
+def test_server_context_allow_anonymous_admits_client_without_certificate():
+    assert echo(TOOLS, None, allow_anonymous=True) == b"secret"
+    with pytest.raises(TypeError, match="only one of them"):
+        tls.server_context(b"", self_signed(TOOLS), AGENT.__eq__, allow_anonymous=True)
+
+
+@pytest.mark.parametrize("accept", [set(), "", {AGENT}, AGENT])
+def test_server_context_accept_is_no_function_raises(accept):
+    with pytest.raises(TypeError, match="must be a function"):
+        tls.server_context(b"", self_signed(TOOLS), accept)
 
 
 def test_server_context_async_accept_admits_nobody():
