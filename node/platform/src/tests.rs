@@ -248,7 +248,8 @@ fn check_wrong_claim_is_named_without_its_expected_value() {
 #[test]
 fn check_gitlab_token_in_second_hour_is_accepted_until_it_expires() {
     let gitlab = "preset = 'gitlab'\nclaims.namespace_id = '42'";
-    let token = |exp: i64| json!({"namespace_id": "42", "iat": NOW - 7_000, "exp": exp});
+    let token =
+        |exp: i64| json!({"namespace_id": "42", "project_id": "5", "iat": NOW - 7_000, "exp": exp});
     assert_eq!(job(gitlab, &token(NOW + 1)).err(), None);
     assert!(job(gitlab, &token(NOW)).unwrap_err().contains("`exp`"));
 }
