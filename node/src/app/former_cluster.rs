@@ -1,5 +1,6 @@
 //! Keeps servers in Kubernetes that have lost their volumes from forming a new cluster, whose roots would replace those
-//! that workloads trust. The record of the former cluster is on the first ConfigMap with its trust bundle.
+//! that workloads trust. The record of the former cluster is on each ConfigMap with its trust bundle. The first one is
+//! in the servers' namespace, so it may have been deleted together with their volumes.
 
 use std::time::Duration;
 
@@ -25,39 +26,45 @@ pub(super) struct Former {
     id: String,
     trust_domain: String,
     is_given_up: bool,
+    /// The path of that ConfigMap.
+    path: String,
 }
 
 impl Former {
     /// `None` outside a StatefulSet, and if no cluster has published anything.
     pub(super) async fn read(config: &Config) -> Result<Option<Self>, Error> {
-        let Some(map) = record_of(config) else {
+        let kubernetes = &config.kubernetes;
+        let maps = kubernetes.bundle_config_maps.split_first();
+        let Some((set, (first, others))) = kubernetes.stateful_set.as_ref().zip(maps) else {
             return Ok(None);
         };
-        // An empty patch reads it with the one permission that publishing needs.
-        let object: Value = match ApiServer::new(map.kubeconfig.clone())
-            .patched(&map.path, &json!({}))
-            .await
-        {
-            Err(Error::Status {
-                code: NOT_FOUND, ..
-            }) => return Ok(None),
-            object => object?,
-        };
-        Ok(Self::of(&object, &map.key))
+        if let Some(former) = Self::of(&fetch(first).await?, first) {
+            return Ok(Some(former));
+        }
+        for map in others {
+            if map.kubeconfig == set.kubeconfig
+                && let Some(former) = Self::of_other(&fetch(map).await?, map)
+            {
+                return Ok(Some(former));
+            }
+        }
+        Ok(None)
     }
 
-    /// `key` is that of the bundle in the ConfigMap `object`.
-    fn of(object: &Value, key: &str) -> Option<Self> {
+    /// Another ConfigMap may have SPIRE's bundle, or that of a second cluster under another key. Neither counts.
+    fn of_other(object: &Value, map: &BundleConfigMap) -> Option<Self> {
+        Self::of(object, map).filter(|former| former.id != UNKNOWN && has_bundle(object, map))
+    }
+
+    fn of(object: &Value, map: &BundleConfigMap) -> Option<Self> {
         let annotation = |name: &str| object["metadata"]["annotations"][name].as_str();
-        let has_bundle = object["data"][key]
-            .as_str()
-            .is_some_and(|pem| !pem.is_empty());
         annotation(CLUSTER_ID)
-            .or(has_bundle.then_some(UNKNOWN))
+            .or_else(|| has_bundle(object, map).then_some(UNKNOWN))
             .map(|id| Self {
                 id: id.to_owned(),
                 trust_domain: annotation(TRUST_DOMAIN).unwrap_or(UNKNOWN).to_owned(),
                 is_given_up: annotation(START_ANEW) == Some(id),
+                path: map.path.clone(),
             })
     }
 
@@ -66,22 +73,34 @@ impl Former {
     }
 }
 
-fn record_of(config: &Config) -> Option<&BundleConfigMap> {
-    let kubernetes = &config.kubernetes;
-    kubernetes
-        .bundle_config_maps
-        .first()
-        .filter(|_| kubernetes.stateful_set.is_some())
+/// `null` if the ConfigMap is missing.
+async fn fetch(map: &BundleConfigMap) -> Result<Value, Error> {
+    // An empty patch reads it with the one permission that publishing needs.
+    match ApiServer::new(map.kubeconfig.clone())
+        .patched(&map.path, &json!({}))
+        .await
+    {
+        Err(Error::Status {
+            code: NOT_FOUND, ..
+        }) => Ok(Value::Null),
+        object => object,
+    }
+}
+
+fn has_bundle(object: &Value, map: &BundleConfigMap) -> bool {
+    object["data"][map.key.as_str()]
+        .as_str()
+        .is_some_and(|pem| !pem.is_empty())
 }
 
 /// Why this server must not found a cluster now.
 pub(super) async fn obstacle(config: &Config) -> Option<String> {
     let why = match Former::read(config).await {
         Err(error) => Some(format!(
-            "cannot read the ConfigMap of the trust bundle, which shows whether another cluster was here: {error}"
+            "cannot read a ConfigMap of the trust bundle, which shows whether another cluster was here: {error}"
         )),
         Ok(Some(former)) if !former.is_given_up => {
-            let path = Vec::from_iter(record_of(config)?.path.rsplit('/'));
+            let path = Vec::from_iter(former.path.rsplit('/'));
             let (name, namespace) = (path.first()?, path.get(2)?);
             Some(format!(
                 "the servers have no data, but the cluster {id} of the trust domain {} was here, and workloads trust its roots. Either \
@@ -117,16 +136,36 @@ mod tests {
 
     use super::*;
 
+    fn map() -> BundleConfigMap {
+        BundleConfigMap {
+            path: "/api/v1/namespaces/kube-public/configmaps/bundle".to_owned(),
+            key: "bundle.crt".to_owned(),
+            kubeconfig: None,
+        }
+    }
+
+    fn object(annotations: &Value, bundle: &str) -> Value {
+        json!({"metadata": {"annotations": annotations}, "data": {"bundle.crt": bundle}})
+    }
+
     fn former(annotations: &Value, bundle: &str) -> Option<Former> {
-        Former::of(
-            &json!({"metadata": {"annotations": annotations}, "data": {"bundle.crt": bundle}}),
-            "bundle.crt",
-        )
+        Former::of(&object(annotations, bundle), &map())
+    }
+
+    #[test]
+    fn of_other_needs_the_record_and_the_bundle() {
+        let record = json!({CLUSTER_ID: "a"});
+        let found = Former::of_other(&object(&record, "pem"), &map()).unwrap();
+        assert!(found.may_be("a") && !found.may_be("b") && !found.is_given_up);
+        assert_eq!(found.path, map().path);
+        assert!(Former::of_other(&object(&record, ""), &map()).is_none());
+        assert!(Former::of_other(&object(&Value::Null, "pem"), &map()).is_none());
+        assert!(Former::of_other(&Value::Null, &map()).is_none());
     }
 
     #[test]
     fn of_empty_config_map_is_no_cluster() {
-        assert!(Former::of(&json!({}), "bundle.crt").is_none());
+        assert!(Former::of(&json!({}), &map()).is_none());
         assert!(former(&json!({START_ANEW: "a"}), "").is_none());
     }
 
@@ -162,7 +201,7 @@ mod tests {
             let found = former(&json!({CLUSTER_ID: id, START_ANEW: anew, TRUST_DOMAIN: other}), "pem").unwrap();
             prop_assert_eq!(found.is_given_up, id.is_string() && id == anew);
             prop_assert!(former(&other, "pem").is_some_and(|found| !found.is_given_up));
-            prop_assert!(Former::of(&other, "bundle.crt").is_none());
+            prop_assert!(Former::of(&other, &map()).is_none());
         }
     }
 }

@@ -152,6 +152,23 @@ def parent_volumes_lost() -> None:
         restore_parent(parent, socket)
 
 
+def namespace_deleted() -> None:
+    """The next installation finds the record outside the namespace, and keeps the roots."""
+    values = {"trustDomain": "example.org", "backup": {"existingSecret": "backup"}, "agent": {"enabled": False}, "registrar": {"enabled": False}}
+    record = "-n kube-public get configmap deleted.chancery-bundle -o jsonpath={.data}"
+    with release("deleted") as servers:
+        servers.add_backup_secret()
+        servers.helm(values)
+        published = until("record", lambda: kubectl(record))
+        kubectl("delete namespace deleted")
+        kubectl("create namespace deleted")
+        servers.add_volumes(3)
+        servers.add_backup_secret()
+        servers.helm(values, flags="")
+        until("servers that stand by", lambda: "-n kube-public annotate" in failure(lambda: servers.chancery("status -check")))
+        assert kubectl(record) == published
+
+
 def department() -> None:
     with clusters() as (parent, _):
         replace_members(parent)

@@ -132,7 +132,7 @@
   values:
     dev: false
     production: false
-    backup: {existingSecret: '', store: ''}
+    backup: {existingSecret: '', store: '', recordNamespace: kube-public}
     recovery: {existingSecret: '', newKeySecret: '', stolenCluster: '', acceptIncompleteLog: false, acceptNewRoots: false, undoFrom: '', undoUntil: '', undoActor: ''}
     image:
       architectures: {server: [], agent: []}

@@ -112,6 +112,9 @@ kubernetes:
     {{- range $namespaces }}
     - name: {{ . }}/{{ $name }}-bundle
     {{- end }}
+    {{- with include "chancery.record" . }}
+    - name: {{ quote . }}
+    {{- end }}
     {{- range .Values.server.extraBundleConfigMaps }}
     - {{ omit . "create" | toJson }}
     {{- end }}

@@ -51,6 +51,13 @@ metadata:
 {{ include "chancery.fullname" . }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* NAMESPACE/NAME of the copy of the trust bundle that outlasts the release's namespace; empty if there is none. */}}
+{{- define "chancery.record" -}}
+{{- if and .Values.server.enabled .Values.backup.existingSecret .Values.backup.recordNamespace -}}
+{{ .Values.backup.recordNamespace }}/{{ .Release.Namespace }}.{{ include "chancery.fullname" . }}-bundle
+{{- end }}
+{{- end }}
+
 {{/* Name of the Secret with the key cluster-secret. */}}
 {{- define "chancery.clusterSecret" -}}
 {{ .Values.server.existingSecret | default (printf "%s-%s" (include "chancery.fullname" .) (.Values.gitOps | ternary "cluster-secret" "server")) }}

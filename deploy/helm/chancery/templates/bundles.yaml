@@ -4,6 +4,9 @@
 {{- if ne (include "chancery.agentNamespace" .) .Release.Namespace }}
 {{- $maps = dict "name" (printf "%s/%s-bundle" (include "chancery.agentNamespace" .) $name) | append $maps }}
 {{- end }}
+{{- with include "chancery.record" . }}
+{{- $maps = dict "name" . "annotations" (dict "argocd.argoproj.io/sync-options" "Prune=false,Delete=false") | append $maps }}
+{{- end }}
 # The leader writes the trust bundle into these ConfigMaps.
 apiVersion: v1
 kind: ConfigMap
@@ -16,7 +19,7 @@ kind: ConfigMap
 ---
 apiVersion: v1
 kind: ConfigMap
-{{ include "chancery.metadataWith" (list $server $map) }}
+{{ include "chancery.metadataWith" (list $server (merge (pick . "annotations") $map)) }}
 {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
