@@ -52,7 +52,8 @@ class ToolServer:
                 print("warning: the swarm's issuer is not known and is not checked; set --issuer", file=sys.stderr)
             runner = web.ServerRunner(web.Server(self._handle))
             await runner.setup()
-            await web.TCPSite(runner, host, port, ssl_context=self._source.server_context()).start()
+            # A caller with a WIT-SVID sends no certificate.
+            await web.TCPSite(runner, host, port, ssl_context=self._source.server_context(allow_anonymous=True)).start()
             log(event="listening", url=self._origin)
             await asyncio.Event().wait()
 
@@ -80,8 +81,6 @@ class ToolServer:
             # A connection can last longer than the certificate that opened it.
             if spiffe_id is None or certificate.not_valid_after_utc.timestamp() < time.time():
                 raise InvalidTokenError("the client certificate is not an SVID, or has expired")
-            # A lock can also begin after the handshake.
-            self._source.locks.check_certificate(spiffe_id, certificate)
             return Caller(spiffe_id, "x509", str(certificate.serial_number))
         wit = self._verifier.verify(lambda name: request.headers.getall(name, []), url)
         rights = wit.get("chancery_swarm", {})

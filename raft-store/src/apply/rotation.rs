@@ -1,6 +1,7 @@
 //! The record of a rotation. These commands say what is wanted; the leader's planner takes the steps with the
 //! commands of [`super::authority`].
 
+use super::child::CAS_MAX;
 use super::{Ruling, authority};
 use crate::command::{
     Actor, AuthorityName, BeginRotation, EndRotation, NoteDownstreamKey, NoteRemovedServer,
@@ -201,6 +202,9 @@ fn select(txn: &mut Txn<'_>, mut rotation: Rotation) -> Result<Rotation, StoreEr
     if rotation.is_after_theft() {
         end_access(txn, &rotation.spared_sign_in)?;
         close_intents(txn, &rotation)?;
+        if rotation.replaces_stolen_root() {
+            remove_appended(txn)?;
+        }
         // Downstream clusters learn of the theft with the next bundle.
         txn.bundle_changed()?;
     }
@@ -260,6 +264,16 @@ pub(super) fn end_access(txn: &mut Txn<'_>, spared_sign_in: &[u8]) -> Result<(),
     }
     for token in txn.node_tokens()? {
         txn.remove_node_token(&token.sha256);
+    }
+    Ok(())
+}
+
+/// The thief may have appended an authority of its own, which could sign for any SPIFFE ID.
+fn remove_appended(txn: &mut Txn<'_>) -> Result<(), StoreError> {
+    for key in txn.bundle_authorities()? {
+        if key.is_appended() {
+            txn.remove_bundle_authority(&key);
+        }
     }
     Ok(())
 }
@@ -424,6 +438,26 @@ pub(super) fn note_stopped_agent(txn: &mut Txn<'_>, agent: &Agent) -> Result<(),
         || !agent.downstream_keys.is_empty()
         || entries.iter().any(|entry| entry.downstream);
     match is_server {
+        true => begin_again(txn),
+        false => Ok(()),
+    }
+}
+
+/// Call it when a person retires a downstream cluster, which may be a thief's copy. It must not keep a CA of the new root.
+pub(super) fn note_retired_cluster(
+    txn: &mut Txn<'_>,
+    path: &str,
+    cluster_id: &str,
+) -> Result<(), StoreError> {
+    let all = txn.rotations()?;
+    let Some(open) = all.open().filter(|open| open.replaces_stolen_root()) else {
+        return Ok(());
+    };
+    let has_new_ca = txn.downstream_cas(CAS_MAX)?.iter().any(|ca| {
+        let is_old = open.authorities.iter().any(|old| old.id == ca.authority_id);
+        ca.caller_path == path && ca.cluster_id == cluster_id && !is_old
+    });
+    match has_new_ca {
         true => begin_again(txn),
         false => Ok(()),
     }

@@ -21,10 +21,13 @@ sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))' "$@"
 }
 
 old_server() {
-    init 2
+    # The command ends after it has created the cluster, and the server starts before the repeat.
+    refuses 'cannot write extra/key' init 2 -recoveryKeyFile extra/key
     sed -i "1a admin_ids = ['$S/tester']" 2/chancery.toml
     launch 2; first
     eventually at 2 healthcheck
+    prints 'The recovery key [0-9a-f]+ is in' init 2
+    lacks 'The recovery key' init 2
     at 1 invite server >server
     at 2 invite server | set_up 5 join
     refuses admin_ids set_up 5 join <server
@@ -57,7 +60,16 @@ old_server() {
 }
 
 old_host() {
-    init 2; launch 2; first
+    init 2
+    # A killed command has left files of root in the folder of the service.
+    chown 1 2/chancery.data
+    prints already init 2
+    test "$(stat -c %u 2/chancery.data/identity)" = 1
+    chown -R 0 2/chancery.data
+    mv 2/chancery.data unmounted
+    refuses 'has no data of a cluster' timeout 120 chancery run -config 2/chancery.toml
+    rm -rf 2/chancery.data; mv unmounted 2/chancery.data
+    launch 2; first
     host 1 web ''
     at 1 invite host db >for-db
     refuses "is $S/web, but the invitation is for $S/db" chancery-agent join -dir web <for-db
