@@ -322,7 +322,8 @@ class Upgrade:
         spiffe_id = f"{workload.spiffe_id}-locked"
         workload.register(spiffe_id)
         self.wait_for_identity(workload, spiffe_id)
-        self.root.nodes[0].call("lock -reason upgrade -spiffeID", spiffe_id)
+        # The root does not know the entries of the downstream cluster.
+        self.root.nodes[0].call("lock -unknown -reason upgrade -spiffeID", spiffe_id)
         until(f"{workload.agent.name} to withdraw {spiffe_id}", lambda: spiffe_id not in workload.x509_svids())
         self.root.nodes[0].call("unlock -spiffeID", spiffe_id)
         self.wait_for_identity(workload, spiffe_id)
