@@ -12,6 +12,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from jwt.algorithms import ECAlgorithm
 from mcp.server.mcpserver import MCPServer
+from starlette.applications import Starlette
+from starlette.middleware.cors import CORSMiddleware
+from starlette.routing import Mount
 
 from chancery_sdk import (
     AccessTokenVerifier,
@@ -24,7 +27,7 @@ from chancery_sdk import (
     revocations,
 )
 from chancery_sdk._proofs import proof_token
-from chancery_sdk.mcp import McpAuthMiddleware
+from chancery_sdk.mcp import McpAuthMiddleware, transport_security
 
 pytestmark = pytest.mark.anyio
 ISSUER, RESOURCE, AGENT = "https://issuer.test/oauth/s", "https://tool.test/mcp", "spiffe://example.org/swarm/s/t/a"
@@ -140,6 +143,8 @@ async def test_verify_issuer_unreachable_uses_keys_for_a_limited_time(verifier, 
     [
         ('{"method": "tools/call", "params": {"name": "search"}}', 204),
         ('{"method": "tools/call", "params": {"name": "publish"}}', 403),
+        ('{"method": "tools/call", "params": {"name": "unnamed"}}', 500),
+        ('{"method": "tools/list"}', 204),
         ('[{"method": "ping"}, {"method": "tools\\/call", "params": {"name": "publis\\u0068"}}]', 403),
         ('{"method": "tools/call", "params": {"name": "publish", "name": "search"}}', 400),
         ('{"method": "tools/call", "params": {"name": ["publish"]}}', 400),
@@ -154,7 +159,7 @@ async def test_middleware_tool_scopes_decide_by_the_body(verifier, monkeypatch, 
         await send({"type": "http.response.body"})
 
     valid = token()
-    middleware = McpAuthMiddleware(app, verifier, tool_scopes={"publish": ["publish"]}, max_body_bytes=200)
+    middleware = McpAuthMiddleware(app, verifier, tool_scopes={"publish": ["publish"], "search": []}, max_body_bytes=200)
     async with httpx2.AsyncClient(transport=httpx2.ASGITransport(middleware), headers={"Authorization": f"bearer {valid}"}) as http:
         assert (await http.post(RESOURCE, content=body)).status_code == expected
         monkeypatch.setattr(revocations, "_HOLD_SECONDS", 0.01)
@@ -172,6 +177,35 @@ async def test_middleware_unknown_name_in_tool_scopes_fails_the_start(verifier):
     with pytest.raises(ConfigurationError, match=r"names \['publish_text'\]"):
         await app({"type": "lifespan"}, received.get, sent.put)
     assert sent.get_nowait()["type"] == "lifespan.startup.failed"
+
+
+def own_app(server):
+    return server.streamable_http_app(transport_security=transport_security(RESOURCE))
+
+
+@pytest.mark.parametrize(
+    "app_of",
+    [lambda server: server, own_app, lambda server: CORSMiddleware(Starlette(routes=[Mount("/", own_app(server))]))],
+    ids=["server", "own app", "mounted and wrapped"],
+)
+async def test_middleware_unknown_name_in_tool_scopes_refuses_unnamed_tools(verifier, caplog, app_of):
+    async def status(tool):
+        message = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": tool}}
+        return (await http.post(RESOURCE, json=message)).status_code
+
+    server = MCPServer("tools")
+    server.add_tool(lambda: "", name="publish-text")
+    app = McpAuthMiddleware(app_of(server), verifier, tool_scopes={"publish": ["publish"]})
+    headers = {"Authorization": f"Bearer {token()}", "Accept": "application/json, text/event-stream"}
+    # This transport does not use the lifespan protocol.
+    async with server.session_manager.run(), httpx2.AsyncClient(transport=httpx2.ASGITransport(app), headers=headers) as http:
+        assert [await status(tool) for tool in ("publish-text", "publish-text", "publish")] == [500, 500, 403]
+        assert caplog.text.count("tool_scopes names ['publish']") == 1
+        server.add_tool(lambda: "", name="publish")
+        # The MCP SDK answers 400, because the request has no session.
+        assert [await status(tool) for tool in ("publish-text", "publish")] == [400, 403]
+        server.remove_tool("publish")
+        assert await status("publish-text") == 500
 
 
 def test_wit_verify_replayed_or_odd_tokens_raises_invalid_token(rng):

@@ -1,7 +1,8 @@
 """Verifies the callers of an MCP server."""
 
 import json
-from collections.abc import Mapping, MutableMapping, Sequence
+import logging
+from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequence
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
@@ -9,6 +10,7 @@ from mcp.server.auth.middleware.auth_context import AuthContextMiddleware
 from mcp.server.auth.middleware.bearer_auth import AuthenticatedUser
 from mcp.server.auth.provider import AccessToken
 from mcp.server.mcpserver import Context, MCPServer
+from mcp.server.streamable_http_manager import StreamableHTTPASGIApp
 from mcp.server.transport_security import TransportSecuritySettings
 
 from .._options import string_list
@@ -17,6 +19,7 @@ from ..asgi import CALLER_KEY, App, AuthMiddleware, Receive, Scope, Send, send_j
 from ..errors import ConfigurationError, InsufficientScopeError, VerificationError
 
 _LOOPBACK = ("127.0.0.1:*", "localhost:*", "[::1]:*")
+_log = logging.getLogger("chancery_sdk")
 
 
 class McpAuthMiddleware(AuthMiddleware):
@@ -24,7 +27,9 @@ class McpAuthMiddleware(AuthMiddleware):
 
     `app` may also be the result of `MCPServer.streamable_http_app`; see `transport_security`. `tool_scopes` has further
     scopes by the name of a tool. To find the tool it reads the request's body, which may have `max_body_bytes`.
-    An `MCPServer` does not start if it lacks one of these tools.
+
+    A wrong name would leave the intended tool open. So an `MCPServer` does not start if it lacks one of these tools. And
+    while the middleware cannot find them all in `app`, it refuses calls of the tools that `tool_scopes` does not name.
     """
 
     def __init__(
@@ -47,9 +52,10 @@ class McpAuthMiddleware(AuthMiddleware):
         self._app_with_context = AuthContextMiddleware(app)
         self._tool_scopes = {tool: string_list("tool_scopes", needed) for tool, needed in (tool_scopes or {}).items()}
         self._max_body_bytes = max_body_bytes
+        self._logged_problem: str | None = None
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] == "lifespan" and (problem := await self._check_tool_names()):
+        if scope["type"] == "lifespan" and self._server and self._tool_scopes and (problem := await self._check_tool_names()):
             # After an exception alone, an ASGI server would start without the lifespan protocol.
             await receive()
             await send({"type": "lifespan.startup.failed", "message": problem})
@@ -58,12 +64,15 @@ class McpAuthMiddleware(AuthMiddleware):
 
     async def _check_tool_names(self) -> str | None:
         """Returns the problem if `tool_scopes` has a mistyped or outdated name, which would leave the intended tool open."""
-        if self._server is None or not self._tool_scopes:
-            return None
-        tools = {tool.name for tool in await self._server.list_tools()}
-        if unknown := self._tool_scopes.keys() - tools:
-            return f"tool_scopes names {sorted(unknown)}, but the tools are {sorted(tools)}; correct it, or add the tools before the start"
-        return None
+        if self._server:
+            tools = {tool.name for tool in await self._server.list_tools()}
+            unknown = self._tool_scopes.keys() - tools
+            advice = f"but the tools are {sorted(tools)}; correct it, or add the tools before the start"
+        else:
+            lookups = list(_tool_lookups(self._app))
+            unknown = {name for name in self._tool_scopes if all(lookup(name) is None for lookup in lookups)}
+            advice = "which cannot be found in the application; correct it, or name every tool, with [] if it needs no scope"
+        return f"tool_scopes names {sorted(unknown)}, {advice}" if unknown else None
 
     async def _forward(self, scope: Scope, receive: Receive, send: Send, caller: Caller, token: str) -> None:
         # With this the SDK ties a session to the agent that opened it, and `get_access_token` works.
@@ -71,13 +80,24 @@ class McpAuthMiddleware(AuthMiddleware):
         if self._tool_scopes and scope.get("method") == "POST":
             try:
                 body = await _read_body(receive, self._max_body_bytes)
-                caller.require([*self._scopes, *(name for tool in called_tools(body) for name in self._tool_scopes.get(tool, []))])
+                tools = called_tools(body)
+                caller.require([*self._scopes, *(name for tool in tools for name in self._tool_scopes.get(tool, []))])
             except InsufficientScopeError as error:
                 return await self._refuse(scope, send, error)
             except ValueError as error:
                 return await send_json(send, 400, {"error": "invalid_request", "error_description": str(error)})
+            # Tools can change at any time, and an application that is mounted receives no lifespan events.
+            if set(tools) - self._tool_scopes.keys() and (problem := await self._check_tool_names()):
+                return await self._refuse_unnamed_tool(send, problem)
             receive = _replay(body, receive)
         await self._app_with_context(scope, receive, send)
+
+    async def _refuse_unnamed_tool(self, send: Send, problem: str) -> None:
+        if problem != self._logged_problem:
+            self._logged_problem = problem
+            _log.error("refusing calls of the tools that tool_scopes does not name: %s", problem)
+        description = "the server's tool_scopes may have a wrong name, so the scopes of this tool are not known; see the server's log"
+        await send_json(send, 500, {"error": "server_error", "error_description": description})
 
 
 class McpTokenVerifier:
@@ -123,6 +143,16 @@ def called_tools(body: bytes) -> list[str]:
     if not all(isinstance(tool, str) for tool in tools):
         raise ValueError("the name of the tool is not a string")
     return tools
+
+
+def _tool_lookups(app: object) -> Iterator[Callable[[str], object]]:
+    """Finds the MCP servers behind routers and middleware. Yields a function for each, which returns None for an unknown tool."""
+    if isinstance(app, StreamableHTTPASGIApp):
+        if lookup := app.session_manager.app.get_tool_input_schema:
+            yield lookup
+    elif app is not None:
+        for inner in getattr(app, "routes", None) or [getattr(app, "app", None)]:
+            yield from _tool_lookups(inner)
 
 
 def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
