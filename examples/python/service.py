@@ -12,6 +12,7 @@ from chancery_sdk import (
     InvalidTokenError,
     JwtVerifier,
     X509Source,
+    tls,
 )
 
 ORDERS = "spiffe://example.org/orders"
@@ -39,15 +40,21 @@ async def serve(tls_address: str, token_address: str) -> None:
     async with X509Source(ORDERS) as source, JwtVerifier("example.org", AUDIENCE) as verifier:
         context = source.server_context(accept=lambda caller: caller == SHOP)
 
+        async def with_certificate(request: web.BaseRequest) -> web.Response:
+            response = await list_orders(request)
+            if tls.expires_soon(request.get_extra_info("ssl_object")):
+                response.force_close()
+            return response
+
         async def with_token(request: web.BaseRequest) -> web.Response:
             require_token(verifier, request.headers.get("Authorization", ""))
             return await list_orders(request)
 
-        for handler, address, tls in ((list_orders, tls_address, context), (with_token, token_address, None)):
-            runner = web.ServerRunner(web.Server(handler))
+        for handler, address, ssl_context in ((with_certificate, tls_address, context), (with_token, token_address, None)):
+            runner = web.ServerRunner(web.Server(handler, keepalive_timeout=30))
             await runner.setup()
             host, _, port = address.rpartition(":")
-            await web.TCPSite(runner, host, int(port), ssl_context=tls).start()
+            await web.TCPSite(runner, host, int(port), ssl_context=ssl_context).start()
         await asyncio.Event().wait()
 
 

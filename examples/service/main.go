@@ -103,16 +103,21 @@ func serve() error {
 // untilExpiry ends a connection with the caller's SVID. TLS checks the SVID only in the handshake.
 func untilExpiry(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		left := time.Until(r.TLS.PeerCertificates[0].NotAfter)
-		// The server closes a connection that is idle for the timeout. So the caller reconnects in time, with its new SVID.
-		if left < 2*timeout {
+		svid := r.TLS.PeerCertificates[0]
+		left, lifetime := time.Until(svid.NotAfter), svid.NotAfter.Sub(svid.NotBefore)
+		// The caller has a newer SVID by now, and reconnects with it. The server closes an idle connection after the timeout.
+		if left < max(lifetime/3, 2*timeout) {
 			w.Header().Set("Connection", "close")
 		}
 		if left < 0 {
 			http.Error(w, "the SVID of this connection has expired; connect again", http.StatusUnauthorized)
 			return
 		}
-		next.ServeHTTP(w, r)
+		// A stream ends at the expiry too.
+		ctx, cancel := context.WithDeadline(r.Context(), svid.NotAfter)
+		defer cancel()
+		_ = http.NewResponseController(w).SetWriteDeadline(svid.NotAfter)
+		next.ServeHTTP(w, r.WithContext(ctx))
 	})
 }
 

@@ -1,10 +1,14 @@
 package main
 
 import (
+	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/tls"
 	"crypto/x509"
+	"errors"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"testing"
@@ -44,20 +48,46 @@ func TestRequireTokenAdmitsOnlyTheShop(t *testing.T) {
 func TestUntilExpiryEndsTheConnectionWithTheSVID(t *testing.T) {
 	handler := untilExpiry(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	for _, test := range []struct {
-		left       time.Duration
+		age, left  time.Duration
 		status     int
 		connection string
 	}{
-		{time.Hour, 200, ""},
-		{2*timeout - time.Second, 200, "close"},
-		{-time.Second, 401, "close"},
+		{30 * time.Minute, 30 * time.Minute, 200, ""},
+		{41 * time.Minute, 19 * time.Minute, 200, "close"},
+		{0, 2*timeout - time.Second, 200, "close"},
+		{time.Hour, -time.Second, 401, "close"},
 	} {
 		request, response := httptest.NewRequest("GET", "https://orders/", nil), httptest.NewRecorder()
-		request.TLS.PeerCertificates = []*x509.Certificate{{NotAfter: time.Now().Add(test.left)}}
+		request.TLS.PeerCertificates = []*x509.Certificate{{NotBefore: time.Now().Add(-test.age), NotAfter: time.Now().Add(test.left)}}
 		handler.ServeHTTP(response, request)
 		if response.Code != test.status || response.Header().Get("Connection") != test.connection {
 			t.Errorf("%v: status %d, headers %v", test, response.Code, response.Header())
 		}
+	}
+}
+
+func TestUntilExpiryEndsAStreamWithTheSVID(t *testing.T) {
+	for name, stream := range map[string]http.HandlerFunc{
+		"waits": func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() },
+		"writes": func(w http.ResponseWriter, _ *http.Request) {
+			for err := error(nil); err == nil; {
+				_, err = w.Write(make([]byte, 1024))
+			}
+		},
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{NotAfter: time.Now().Add(100 * time.Millisecond)}}}
+			untilExpiry(stream).ServeHTTP(w, r)
+		}))
+		response, err := (&http.Client{Timeout: timeout}).Get(server.URL)
+		if err == nil {
+			_, err = io.Copy(io.Discard, response.Body)
+			response.Body.Close()
+		}
+		if errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("a handler that %s has outlasted the SVID", name)
+		}
+		server.Close()
 	}
 }
 
