@@ -2,7 +2,9 @@
 
 import argparse
 import asyncio
+import ssl
 import sys
+import time
 
 import aiohttp
 from aiohttp import web
@@ -12,16 +14,31 @@ from chancery_sdk import (
     InvalidTokenError,
     JwtVerifier,
     X509Source,
-    tls,
 )
 
 ORDERS = "spiffe://example.org/orders"
 SHOP = "spiffe://example.org/shop"
 AUDIENCE = "orders"
+IDLE_SECONDS = 30
 
 
 async def list_orders(_request: web.BaseRequest) -> web.Response:
     return web.Response(text="no orders\n")
+
+
+async def until_expiry(request: web.BaseRequest) -> web.Response:
+    """Ends a connection with the caller's SVID. TLS checks the SVID only in the handshake."""
+    svid = request.get_extra_info("peercert")
+    start, end = (ssl.cert_time_to_seconds(svid[name]) for name in ("notBefore", "notAfter"))
+    left = end - time.time()
+    if left < 0:
+        response = web.Response(status=401, text="the SVID of this connection has expired; connect again\n")
+    else:
+        response = await list_orders(request)
+    # The caller has a newer SVID by now, and reconnects with it. The server closes an idle connection after the timeout.
+    if left < max((end - start) / 3, 2 * IDLE_SECONDS):
+        response.force_close()
+    return response
 
 
 def require_token(verifier: JwtVerifier, authorization: str) -> None:
@@ -40,21 +57,15 @@ async def serve(tls_address: str, token_address: str) -> None:
     async with X509Source(ORDERS) as source, JwtVerifier("example.org", AUDIENCE) as verifier:
         context = source.server_context(accept=lambda caller: caller == SHOP)
 
-        async def with_certificate(request: web.BaseRequest) -> web.Response:
-            response = await list_orders(request)
-            if tls.expires_soon(request.get_extra_info("ssl_object")):
-                response.force_close()
-            return response
-
         async def with_token(request: web.BaseRequest) -> web.Response:
             require_token(verifier, request.headers.get("Authorization", ""))
             return await list_orders(request)
 
-        for handler, address, ssl_context in ((with_certificate, tls_address, context), (with_token, token_address, None)):
-            runner = web.ServerRunner(web.Server(handler, keepalive_timeout=30))
+        for handler, address, tls in ((until_expiry, tls_address, context), (with_token, token_address, None)):
+            runner = web.ServerRunner(web.Server(handler, keepalive_timeout=IDLE_SECONDS))
             await runner.setup()
             host, _, port = address.rpartition(":")
-            await web.TCPSite(runner, host, int(port), ssl_context=ssl_context).start()
+            await web.TCPSite(runner, host, int(port), ssl_context=tls).start()
         await asyncio.Event().wait()
 
 

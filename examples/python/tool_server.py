@@ -50,7 +50,7 @@ class ToolServer:
         async with self._verifier, self._revocations:
             if not self._issuer and not self._revocations.issuer_prefix:
                 print("warning: the swarm's issuer is not known and is not checked; set --issuer", file=sys.stderr)
-            runner = web.ServerRunner(web.Server(self._handle, keepalive_timeout=30))
+            runner = web.ServerRunner(web.Server(self._handle))
             await runner.setup()
             # A caller with a WIT-SVID sends no certificate.
             await web.TCPSite(runner, host, port, ssl_context=self._source.server_context(allow_anonymous=True)).start()
@@ -58,13 +58,6 @@ class ToolServer:
             await asyncio.Event().wait()
 
     async def _handle(self, request: web.BaseRequest) -> web.Response:
-        response = await self._respond(request)
-        # The connection ends with the caller's SVID, so let the caller reconnect before that.
-        if tls.expires_soon(request.get_extra_info("ssl_object")):
-            response.force_close()
-        return response
-
-    async def _respond(self, request: web.BaseRequest) -> web.Response:
         path = request.rel_url.raw_path
         await self._revocations.wait_for_agent()
         try:
@@ -85,8 +78,9 @@ class ToolServer:
         if der and "Workload-Identity-Token" not in request.headers:
             certificate = x509.load_der_x509_certificate(der)
             spiffe_id = tls.spiffe_id(certificate)
-            if spiffe_id is None:
-                raise InvalidTokenError("the client certificate is not an SVID")
+            # A connection can last longer than the certificate that opened it.
+            if spiffe_id is None or certificate.not_valid_after_utc.timestamp() < time.time():
+                raise InvalidTokenError("the client certificate is not an SVID, or has expired")
             return Caller(spiffe_id, "x509", str(certificate.serial_number))
         wit = self._verifier.verify(lambda name: request.headers.getall(name, []), url)
         rights = wit.get("chancery_swarm", {})

@@ -5,16 +5,17 @@ import inspect
 import os
 import ssl
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Any
 
+from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from ._connections import Peer, Rules, enforce, refusal, spiffe_id
-from .errors import ChanceryError
+from .errors import CannotVerifyError, ChanceryError, VerificationError
 from .locks import Locks
 
-__all__ = ["Current", "Svid", "client_context", "expires_soon", "server_context", "spiffe_id"]
 _MFD_CLOEXEC = 1
 
 
@@ -27,7 +28,7 @@ class Svid:
 
 
 type Current[T] = T | Callable[[], T]
-"""A value, or a function that returns the current one. Handshakes and open connections call the function, so the context never expires."""
+"""A value, or a function that returns the current one. Each handshake calls the function, so the context never expires."""
 
 
 def client_context(roots: Current[bytes], server_id: str, svid: Current[Svid] | None = None, *, locks: Locks | None = None) -> ssl.SSLContext:
@@ -37,13 +38,12 @@ def client_context(roots: Current[bytes], server_id: str, svid: Current[Svid] | 
     """
     context = _load(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), *_current(roots, svid))
     context.check_hostname = False  # OpenSSL still verifies the chain.
-    context.post_handshake_auth = callable(svid)  # The server can then ask for the renewed SVID.
 
     def check(found: str | None) -> None:
         if found != server_id:
-            raise refusal(f"the server is {found!r}, not {server_id!r}")
+            raise ssl.SSLCertVerificationError(1, f"the server is {found!r}, not {server_id!r}")
 
-    enforce(context, Rules(_renewal(context, roots, svid), check, locks))
+    _wrap_handshake(context, _renewal(context, roots, svid), check, locks)
     return context
 
 
@@ -60,7 +60,6 @@ def server_context(
     Without `accept` it admits every client with an SVID, and the application must authorize each request. With
     `allow_anonymous` it also admits clients without one, which the application must authenticate, for example by a token.
     With `locks` a connection fails once the client is locked, or if its certificate was issued before a rekey.
-    It also fails once the client's SVID has expired, unless the client has sent a new one; see `expires_soon`.
     """
     if accept is not None and not callable(accept):
         raise TypeError("`accept` must be a function of the client's SPIFFE ID, such as `lambda caller: caller in allowed`")
@@ -75,21 +74,38 @@ def server_context(
     def check(found: str | None) -> None:
         if found is None:
             if not allow_anonymous:
-                raise refusal("the client's certificate is not the SVID of a workload")
+                raise ssl.SSLCertVerificationError(1, "the client's certificate is not the SVID of a workload")
         elif accept is not None and (inspect.isawaitable(verdict := accept(found)) or not verdict):
-            raise refusal(f"the client {found!r} is not accepted")
+            raise ssl.SSLCertVerificationError(1, f"the client {found!r} is not accepted")
 
-    enforce(context, Rules(_renewal(context, roots, svid), check, locks))
+    _wrap_handshake(context, _renewal(context, roots, svid), check, locks)
     return context
 
 
-def expires_soon(connection: ssl.SSLObject | ssl.SSLSocket | None) -> bool:
-    """Returns whether the peer's SVID is in the last third of its lifetime. It is false without TLS or without an SVID.
+def spiffe_id(certificate: x509.Certificate) -> str | None:
+    """Returns the SPIFFE ID of a verified certificate, or None if it is not a workload's SVID (X509-SVID §5.2)."""
+    try:
+        is_ca = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError):
+        return None
+    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    return uris[0] if len(uris) == 1 and uris[0].startswith("spiffe://") and not is_ca else None
 
-    A server should then close the connection after its response, so that every client reconnects in time with its new SVID.
-    """
-    peer = Peer.parse(connection.getpeercert(binary_form=True)) if connection else None
-    return peer is not None and peer.expires_soon()
+
+@dataclass(frozen=True)
+class _Peer:
+    spiffe_id: str
+    certificate: x509.Certificate
+
+
+def _peer(der: bytes | None) -> _Peer | None:
+    """Returns None unless the verified certificate is a workload's SVID."""
+    if not der:
+        return None
+    certificate = x509.load_der_x509_certificate(der)
+    found = spiffe_id(certificate)
+    return _Peer(found, certificate) if found else None
 
 
 class _ServerContext(ssl.SSLContext):
@@ -124,6 +140,7 @@ def _renewal(context: ssl.SSLContext, roots: Current[bytes], svid: Current[Svid]
         if known is None or known[0] != content:
             new = _load(ssl.SSLContext(context.protocol), own_roots, own_svid)
             new.check_hostname = False
+            new.verify_mode = context.verify_mode  # Otherwise a server's `getpeercert()` is empty.
             if protocols:
                 new.set_alpn_protocols(protocols)
             known = latest = (content, new)
@@ -154,3 +171,52 @@ def _memory_file() -> int:
         code = ctypes.get_errno()
         raise OSError(code, f"cannot create a file in memory for the SVID's key: {os.strerror(code)}")
     return descriptor
+
+
+def _wrap_handshake(
+    context: ssl.SSLContext, renewed: Callable[[], ssl.SSLContext], check: Callable[[str | None], None], locks: Locks | None
+) -> None:
+    """Gives each connection of the context the certificate and the roots of `renewed`. It keeps all other settings.
+
+    Before the connection transfers data, it checks the locks and calls `check` with its peer's SPIFFE ID. It checks the locks
+    again at each read and write, because a peer can keep a connection open for longer than any SVID lasts.
+    """
+
+    def check_locks(peer: _Peer | None, *tolerated: type[VerificationError]) -> None:
+        if locks and peer:
+            try:
+                with suppress(*tolerated):
+                    locks.check_certificate(peer.spiffe_id, peer.certificate)
+            except VerificationError as error:
+                raise ssl.SSLCertVerificationError(1, str(error)) from error
+
+    def with_check(base: Any) -> Any:
+        def do_handshake(self: Any, *args: Any, **kwargs: Any) -> None:
+            if not self.has_begun_handshake:
+                self.context, self.has_begun_handshake = renewed(), True
+            base.do_handshake(self, *args, **kwargs)
+            peer = self.spiffe_peer = _peer(self.getpeercert(binary_form=True))
+            check_locks(peer)
+            check(peer.spiffe_id if peer else None)
+            self.has_checked_peer = True
+
+        def after_handshake(name: str) -> Any:
+            def method(self: Any, *args: Any, **kwargs: Any) -> Any:
+                if not self.has_checked_peer:
+                    self.do_handshake()
+                # Only a known lock or rekey ends an open connection, not a doubt.
+                check_locks(self.spiffe_peer, CannotVerifyError)
+                result = getattr(base, name)(self, *args, **kwargs)
+                if name == "read":  # A blocking read may have waited since before the lock.
+                    check_locks(self.spiffe_peer, CannotVerifyError)
+                return result
+
+            return method
+
+        # If the caller leaves out the handshake, OpenSSL completes it in the first of these calls.
+        transfers = {name: after_handshake(name) for name in ("read", "write", "send") if hasattr(base, name)}
+        state = {"has_begun_handshake": False, "has_checked_peer": False}
+        return type(base.__name__, (base,), {**state, "do_handshake": do_handshake, **transfers})
+
+    context.sslobject_class = with_check(ssl.SSLObject)  # asyncio
+    context.sslsocket_class = with_check(ssl.SSLSocket)  # blocking sockets
