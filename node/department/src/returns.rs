@@ -100,9 +100,9 @@ pub(crate) fn verdicts(directory: &Directory, path: &str) -> Vec<ServerVerdict> 
     verdicts.collect()
 }
 
-/// The next removal to record for the downstream cluster that calls with `path`. Only agents that can
-/// get this path are considered, so that a cluster cannot remove its sibling's nodes.
-pub fn next_removal(
+/// The next node of the downstream cluster that calls with `path` to record as removed, or as a member again. Only agents
+/// that can get this path are considered, so that a cluster cannot remove its sibling's nodes.
+pub fn next_change(
     directory: &Directory,
     path: &str,
     reported: &Membership,
@@ -120,6 +120,20 @@ pub fn next_removal(
                 && crate::clusters::counts(directory, path, &reported.cluster_id)
         }
     };
+    // A successor had taken over, and no longer counts. A node that has left meanwhile is removed by the next change.
+    let counts_again = |member: &DownstreamMember| {
+        !member.refused
+            && member.cluster_id == reported.cluster_id
+            && directory.cluster().is_upgraded()
+            && directory
+                .entry(&member.entry_id)
+                .and_then(|entry| directory.child(&entry.spiffe_path, &member.cluster_id))
+                .is_some_and(|own| own.is_current())
+    };
+    let has_changed = |member: &&DownstreamMember| match member.removed {
+        true => counts_again(member),
+        false => is_gone(member),
+    };
     directory
         .entries_named(path)
         .filter(|entry| entry.downstream)
@@ -129,13 +143,14 @@ pub fn next_removal(
                 .agent(&path)?
                 .member
                 .as_deref()
-                .filter(|member| !member.removed && is_gone(member))?;
+                .filter(has_changed)?;
+            let removed = !member.removed;
             Some(NoteDownstreamMember {
                 path,
                 past_cluster_ids: Vec::new(),
                 member: DownstreamMember {
-                    removed: true,
-                    refused: member.cluster_id == reported.cluster_id,
+                    removed,
+                    refused: removed && member.cluster_id == reported.cluster_id,
                     ..member.clone()
                 },
             })

@@ -23,6 +23,12 @@ fn recovered_copy_beside_the_real_cluster_needs_a_decision() -> anyhow::Result<(
 }
 
 #[test]
+fn retire_child_after_a_takeover_fails_for_the_copys_ca_and_readmits_the_servers()
+-> anyhow::Result<()> {
+    run("department_clusters.sh", "takeover")
+}
+
+#[test]
 fn department_retire_removes_all_that_it_has() -> anyhow::Result<()> {
     run("department_clusters.sh", "retire")
 }

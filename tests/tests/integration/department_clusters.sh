@@ -23,6 +23,11 @@ three_servers() {
     eventually prints '^3 attested' at 1 agent count
 }
 recover() { chancery cluster recover -config "$1/chancery.toml" -yes "${@:2}"; }
+copy_disk() { # from this machine, to that one
+    local from=$((PORT + 3 * $1)) to=$((PORT + 3 * $2))
+    cp -a "$1" "$2"
+    sed -i "s|$PWD/$1/|$PWD/$2/|; s/:$from/:$to/; s/:$((from + 1))/:$((to + 1))/; s/:$((from + 2))/:$((to + 2))/" "$2/chancery.toml"
+}
 
 second_cluster() {
     shop
@@ -95,8 +100,7 @@ suspended() {
 recovered_copy() {
     shop
     stop 2
-    cp -a 2 3
-    sed -i "s|$PWD/2/|$PWD/3/|; s/:$((PORT + 6))/:$((PORT + 9))/; s/:$((PORT + 7))/:$((PORT + 10))/; s/:$((PORT + 8))/:$((PORT + 11))/" 3/chancery.toml
+    copy_disk 2 3
     start 2
     refuses 'still runs with a quorum' recover 3
     recover 3 -stolenCluster "$(cluster_id 2)"
@@ -104,12 +108,37 @@ recovered_copy() {
     eventually refuses department_cluster_contested at 1 status -check
     refuses . at 3 rotate -kind x509 -wait 5s
     at 1 lock -server shop/1 -reason test -dryRun
-    at 1 cluster retire-child "$(cluster_id 3)"
+    refuses 'is retired, but' at 1 cluster retire-child "$(cluster_id 3)"
     stop 3
     at 2 rotate -kind x509
     is_well 1
     is_well 2
     verifies 2 shop/real
+}
+
+# Whether the parent has changed the record of a server that was removed `before` that, or is removed `after` it.
+has_removed() { prints "\"$1\":\{[^}]*\"removed\":true" at 1 audit search -log admin -limit 0 -output json; }
+# The thief recovers a cluster from the disk of machine 3, while the department's other server is off.
+takeover() {
+    first
+    at 1 invite department shop -sharedTrustDomain -count 1 | set_up 2 join
+    start 2
+    at 2 invite server | set_up 3 join
+    start 3
+    eventually has_attested_members 2
+    eventually prints "$(cluster_id 2)" at 1 cluster children
+    for n in 3 2; do stop "$n"; done
+    copy_disk 3 4
+    recover 4
+    launch 4
+    eventually has_removed after
+    launch 2
+    eventually refuses department_cluster_contested at 1 status -check
+    fails has_removed before >/dev/null
+
+    eventually refuses 'is retired, but.*rotate -compromised -downstream' at 1 cluster retire-child "$(cluster_id 4)"
+    eventually has_removed before
+    eventually lacks department_without_servers at 1 status
 }
 
 retire() {

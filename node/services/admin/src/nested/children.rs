@@ -11,9 +11,11 @@ use chancery_common_services::status;
 use chancery_department::roots::lacks_root;
 use chancery_department::{clusters, health};
 use chancery_identity::id::TrustDomain;
+use chancery_inspect::downstream_keys;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Command, RetireChild};
 use chancery_raft_store::model::{Child, ChildStanding, DownstreamCa};
+use chancery_telemetry::rfc3339;
 use tonic::Status;
 
 /// CA certificates listed per server: those that expire last.
@@ -116,7 +118,7 @@ pub(crate) fn list(
     }
 }
 
-/// Removes a server's keys from the bundle, and its record.
+/// Removes a server's keys from the bundle, and its record. It then fails if a thief may be left with a trusted CA.
 pub(crate) async fn retire(
     state: &StateHandle,
     trust_domain: &TrustDomain,
@@ -127,7 +129,7 @@ pub(crate) async fn retire(
     state.ensure_latest().await?;
     let trust_domain = trust_domain.as_str();
     let now = state.own_clock();
-    let (path, cluster_id, cas) = {
+    let (path, cluster_id, suspect) = {
         let directory = state.local();
         let (path, cluster_id) = find(trust_domain, &child_servers(&directory, now), wanted)?;
         if let Some(entry) = directory
@@ -140,16 +142,15 @@ pub(crate) async fn retire(
             )));
         }
         check_not_needed(&directory, &path, &cluster_id, now)?;
-        let held = |ca: &&Arc<DownstreamCa>| {
-            (&ca.caller_path, &ca.cluster_id) == (&path, &cluster_id)
-                && directory.is_trusted(ca, now)
-        };
-        let cas: Vec<_> = directory.downstream_cas().filter(held).cloned().collect();
-        (path, cluster_id, cas)
+        let suspect = directory
+            .child(&path, &cluster_id)
+            .filter(|child| may_be_stolen(&directory, child, now))
+            .cloned();
+        (path, cluster_id, suspect)
     };
     let spiffe_id = format!("spiffe://{trust_domain}{path}");
     let command = RetireChild {
-        path,
+        path: path.clone(),
         cluster_id: cluster_id.clone(),
     };
     let outcome = state
@@ -158,6 +159,12 @@ pub(crate) async fn retire(
     let outcome = outcome
         .accepted()
         .map_err(|refusal| status::refused(refusal, &spiffe_id))?;
+    // It could get further certificates until the write.
+    let directory = state.local();
+    let held = |ca: &&Arc<DownstreamCa>| {
+        (&ca.caller_path, &ca.cluster_id) == (&path, &cluster_id) && directory.is_trusted(ca, now)
+    };
+    let cas = Vec::from_iter(directory.downstream_cas().filter(held));
     let ca_until = cas.last().map_or(0, |ca| ca.expires_at);
     let jwt_key_ids: Vec<_> = outcome.pruned.into_iter().map(|key| key.id).collect();
     events::child_retired(
@@ -167,6 +174,9 @@ pub(crate) async fn retire(
         &jwt_key_ids,
         ca_until,
     );
+    if let Some(suspect) = suspect {
+        check_no_trusted_ca(&directory, &suspect, now)?;
+    }
     let mut authority_ids: Vec<_> = cas.iter().map(|ca| ca.authority_id.clone()).collect();
     authority_ids.sort_unstable();
     authority_ids.dedup();
@@ -177,6 +187,42 @@ pub(crate) async fn retire(
         ca_until,
         authority_ids,
     })
+}
+
+/// Whether the cluster may be a thief's copy: it competes with another one for its department, or the last rotation has
+/// followed a theft there.
+fn may_be_stolen(directory: &Directory, child: &Child, now: i64) -> bool {
+    let is_contested = match child.standing() {
+        // The usual remains of a restore or a recovery are silent.
+        ChildStanding::Replaced => clusters::reported_at(directory, child, now).is_some(),
+        _ => directory
+            .children_of(&child.path)
+            .any(|one| !one.is_current() && one.standing() != ChildStanding::Retired),
+    };
+    let mut last = directory.rotations().last.iter();
+    child.is_of_department() && is_contested
+        || last.any(|rotation| rotation.downstream.contains(&child.path))
+}
+
+/// Besides its own CAs, a copy has the earlier ones of the disk from which it was recovered.
+fn check_no_trusted_ca(directory: &Directory, retired: &Child, now: i64) -> Result<(), Status> {
+    let until = directory
+        .downstream_cas()
+        .filter(|ca| ca.caller_path == retired.path && directory.is_trusted(ca, now))
+        .filter(|ca| ca.cluster_id == retired.cluster_id || ca.issued_at <= retired.first_seen)
+        .map(|ca| ca.expires_at)
+        .max();
+    let Some(until) = until else {
+        return Ok(());
+    };
+    Err(Status::failed_precondition(format!(
+        "the cluster {} is retired, but it may have the key of a CA that is trusted until {}. If the cluster is yours, stop its \
+         servers and run `chancery set-aside -yes` on each. Otherwise lock the stolen server with `chancery lock -server`. If that \
+         starts no rotation here, {}, also if you have rotated before",
+        retired.cluster_id,
+        rfc3339(until),
+        downstream_keys::remedy(&directory.spiffe_id(&retired.path))
+    )))
 }
 
 /// Retiring cannot be undone, so it refuses a running cluster unless another one is there to take over.
@@ -243,6 +289,100 @@ fn find(
                 "{wanted} is the SPIFFE ID of several clusters; give one of these IDs: {}",
                 ids.join(", ")
             )))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chancery_raft_store::model::ChildStanding::{Contested, Current, Replaced, Retired};
+    use chancery_raft_store::model::{
+        Authority, AuthorityKind, AuthorityStatus, Department, Rotation, Rotations,
+    };
+    use chancery_raft_store::view::Table;
+    use prost::Message;
+
+    use super::*;
+
+    const NOW: i64 = 1_000;
+
+    fn put(directory: &mut Directory, table: Table, key: &str, row: &impl Message) {
+        let (key, row) = (table.key(key.as_bytes()), row.encode_to_vec());
+        directory.absorb_row(&key, Some(&row)).unwrap();
+    }
+
+    fn cluster(id: &str, standing: ChildStanding) -> Child {
+        Child {
+            path: format!("{}shop", Department::SERVERS),
+            cluster_id: id.into(),
+            standing: standing.into(),
+            first_seen: 500,
+            ..Child::default()
+        }
+    }
+
+    #[test]
+    fn may_be_stolen_holds_for_a_cluster_with_a_rival_or_after_a_theft() {
+        for (own, last_seen, other, expected) in [
+            (Current, 0, Replaced, true),
+            (Current, 0, Contested, true),
+            (Contested, 0, Current, true),
+            (Replaced, NOW, Current, true),
+            (Replaced, 0, Current, false),
+            (Current, 0, Current, false),
+            (Current, 0, Retired, false),
+        ] {
+            let mut directory = Directory::default();
+            let child = Child {
+                last_seen,
+                ..cluster("own", own)
+            };
+            for one in [&child, &cluster("other", other)] {
+                let key = format!("{}\0{}", one.path, one.cluster_id);
+                put(&mut directory, Table::Children, &key, one);
+            }
+            let found = may_be_stolen(&directory, &child, NOW);
+            assert_eq!(found, expected, "{own:?} beside {other:?}");
+
+            let rotations = Rotations {
+                last: Some(Rotation {
+                    downstream: vec![child.path.clone()],
+                    ..Rotation::default()
+                }),
+                ..Rotations::default()
+            };
+            put(&mut directory, Table::Rotations, "rotations", &rotations);
+            assert!(may_be_stolen(&directory, &child, NOW));
+        }
+    }
+
+    #[test]
+    fn check_no_trusted_ca_fails_for_own_and_copied_cas_of_a_trusted_root() {
+        for (holder, issued_at, status, is_ok) in [
+            ("copy", 600, AuthorityStatus::Active, false),
+            ("original", 400, AuthorityStatus::Old, false),
+            ("original", 600, AuthorityStatus::Active, true),
+            ("copy", 600, AuthorityStatus::Revoked, true),
+        ] {
+            let (mut directory, copy) = (Directory::default(), cluster("copy", Retired));
+            let root = Authority {
+                id: "root".into(),
+                kind: AuthorityKind::X509.into(),
+                status: status.into(),
+                ..Authority::default()
+            };
+            put(&mut directory, Table::Authorities, "\u{1}root", &root);
+            let ca = DownstreamCa {
+                caller_path: copy.path.clone(),
+                cluster_id: holder.into(),
+                authority_id: root.id,
+                issued_at,
+                expires_at: NOW + 1,
+                ..DownstreamCa::default()
+            };
+            put(&mut directory, Table::DownstreamCas, "ca", &ca);
+            let checked = check_no_trusted_ca(&directory, &copy, NOW);
+            assert_eq!(checked.is_ok(), is_ok, "{holder} {issued_at} {status:?}");
         }
     }
 }

@@ -143,7 +143,7 @@ struct EstateStream {
     cluster_id: String,
     /// The last report, until it is recorded.
     health: Option<ChildHealth>,
-    /// The last members, until all removals are recorded.
+    /// The last members, until all changes are recorded.
     membership: Option<api::Membership>,
     /// The last bundle of an isolated department.
     bundle: Option<FederatedBundle>,
@@ -245,7 +245,7 @@ impl EstateStream {
     /// Writes what the cluster has reported. A write that fails is repeated.
     async fn record(&mut self) {
         let (state, path) = (&self.service.state, self.counted.path());
-        let (bundle, health, removal) = {
+        let (bundle, health, change) = {
             let directory = state.local();
             if self.write_from > Instant::now() {
                 return;
@@ -268,21 +268,21 @@ impl EstateStream {
             // The other stream of the cluster creates its record.
             let is_known =
                 |health: &ChildHealth| directory.child(path, &health.cluster_id).is_some();
-            let removal = self
+            let change = self
                 .membership
                 .as_ref()
-                .and_then(|reported| returns::next_removal(&directory, path, reported));
+                .and_then(|reported| returns::next_change(&directory, path, reported));
             // A restored cluster reports before it counts, and only then are its predecessor's nodes removed.
             let is_settled = directory
                 .child(path, &self.cluster_id)
                 .is_some_and(|own| own.is_current());
-            self.membership.take_if(|_| removal.is_none() && is_settled);
-            (bundle, self.health.clone().filter(is_known), removal)
+            self.membership.take_if(|_| change.is_none() && is_settled);
+            (bundle, self.health.clone().filter(is_known), change)
         };
         for command in bundle
             .map(Command::SetDepartmentBundle)
             .into_iter()
-            .chain(removal.map(Command::NoteDownstreamMember))
+            .chain(change.map(Command::NoteDownstreamMember))
             .chain(health.map(Command::NoteChildHealth))
         {
             self.write_from = Instant::now() + INTERVAL;
