@@ -21,6 +21,7 @@ use chancery_identity::key::{KeyKind, PublicKey};
 use chancery_identity::x509_svid::{
     Expected, Profile, check_certificate, verify_certificate_signature,
 };
+use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
@@ -181,6 +182,24 @@ fn certifies(authority: &Authority, now: i64) -> bool {
     authority.node_id == 0 && signs && plan::may_sign(authority, now)
 }
 
+/// The authority with this ID, if it may certify an intermediate of the member `from`.
+fn authority_for(
+    directory: &Directory,
+    from: u64,
+    id: &str,
+    now: i64,
+) -> Result<Arc<Authority>, Status> {
+    recipient(directory, from)?;
+    let mut all = directory.authorities_of(AuthorityKind::X509);
+    all.find(|a| a.id == id && certifies(a, now))
+        .cloned()
+        .ok_or_else(|| {
+            Status::failed_precondition(
+                "there is no shared authority with this id that is active or prepared",
+            )
+        })
+}
+
 #[grpc_service]
 impl CustodyService for Certifier {
     async fn certify(
@@ -203,24 +222,15 @@ impl CustodyService for Certifier {
         self.state.ensure_latest().await?;
         self.state.ensure_fresh().await?;
         let now = consensus.clock().now_unix_ms().div_euclid(1000);
-        let authorities = {
+        let record = {
             let directory = self.state.local();
-            recipient(&directory, from)?;
             if !self.ca_keys.shares(directory.cluster()) {
                 return Err(Status::failed_precondition(
                     "each node has authorities of its own",
                 ));
             }
-            directory.authorities(AuthorityKind::X509)
+            authority_for(&directory, from, &request.authority_id, now)?
         };
-        let record = authorities
-            .iter()
-            .find(|a| a.id == request.authority_id && certifies(a, now))
-            .ok_or_else(|| {
-                Status::failed_precondition(
-                    "there is no shared authority with this id that is active or prepared",
-                )
-            })?;
         if !self.ca_keys.is_usable(&record.id) {
             return Err(Status::unavailable(
                 "this node cannot sign with the authority now",
@@ -232,7 +242,7 @@ impl CustodyService for Certifier {
             tracing::warn!(node = from, error = %chancery_base::errors::chain(&error), "a member's intermediate was not certified");
             Status::unavailable("the authority did not sign; this node's log says why")
         };
-        let root = intermediates.root(record).map_err(failed)?;
+        let root = intermediates.root(&record).map_err(failed)?;
         let draw = Draw::new(&**consensus.clock());
         let (ca_keys, state) = (self.ca_keys.clone(), self.state.clone());
         // It runs to its end even if the caller disconnects: the token is working on it, and the
@@ -254,6 +264,11 @@ impl CustodyService for Certifier {
 #[cfg(test)]
 mod tests {
     use chancery_hsm::{KeyId, KeyRef, KeyType};
+    use chancery_raft_store::model::{
+        ConfirmedServer, Member, Rotation, RotationReason, Rotations,
+    };
+    use chancery_raft_store::view::Table;
+    use prost::Message;
     use tonic::Code;
 
     use super::*;
@@ -295,6 +310,54 @@ mod tests {
         ] {
             assert!(!of(status, tainted, node_id), "{status:?}");
         }
+    }
+
+    #[test]
+    fn authority_for_unconfirmed_member_is_refused() {
+        let member = |node_id| Member {
+            node_id,
+            ..Member::default()
+        };
+        let authority = Authority {
+            id: "new".into(),
+            kind: AuthorityKind::X509.into(),
+            status: AuthorityStatus::Prepared.into(),
+            expires_at: 100,
+            ..Authority::default()
+        };
+        let rotations = Rotations {
+            last: Some(Rotation {
+                reason: RotationReason::Compromised.into(),
+                confirmed: vec![ConfirmedServer::of(&member(1))],
+                ..Rotation::default()
+            }),
+            ..Rotations::default()
+        };
+        let mut directory = Directory::default();
+        for (key, row) in [
+            (
+                Table::Authorities.key(b"\x01new"),
+                authority.encode_to_vec(),
+            ),
+            (
+                Table::Members.key(&1_u64.to_be_bytes()),
+                member(1).encode_to_vec(),
+            ),
+            (
+                Table::Members.key(&2_u64.to_be_bytes()),
+                member(2).encode_to_vec(),
+            ),
+            (
+                Table::Rotations.key(b"rotations"),
+                rotations.encode_to_vec(),
+            ),
+        ] {
+            directory.absorb_row(&key, Some(&row)).unwrap();
+        }
+        assert_eq!(authority_for(&directory, 1, "new", 99).unwrap().id, "new");
+        let refusal = authority_for(&directory, 2, "new", 99).unwrap_err();
+        assert_eq!(refusal.code(), Code::PermissionDenied);
+        assert!(refusal.message().contains("confirm it"), "{refusal}");
     }
 
     async fn asked(key_type: KeyType) -> wire::CertifyRequest {

@@ -66,6 +66,16 @@ fn plan_shared_key_only_leader_begins() {
 }
 
 #[test]
+fn plan_barred_node_begins_no_key() {
+    for shared in [true, false] {
+        let mut s = input(shared);
+        assert!(matches!(x509(&s)[..], [Step::Begin { .. }]));
+        s.is_barred = true;
+        assert_eq!(x509(&s), []);
+    }
+}
+
+#[test]
 fn plan_leader_begins_no_key_others_do_in_turn() {
     let begins = |me: u64, scope_for: i64, s: &PlanInput| {
         let s = PlanInput {
