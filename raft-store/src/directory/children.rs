@@ -57,14 +57,11 @@ impl Directory {
     /// Whether a department has a cluster, but no server that this cluster knows.
     pub fn lacks_servers(&self, department: &Department) -> bool {
         let last = department.cluster_ids.last();
-        let has_cluster = last.is_some_and(|id| !self.retired_clusters.contains_key(id))
-            || self
-                .children_of(&department.server_path())
-                .any(Child::is_current);
-        has_cluster
-            && self
-                .enrolled_servers(department)
-                .all(|agent| agent.has_left_its_cluster())
+        department.lacks_servers(
+            self.enrolled_servers(department).map(|agent| &**agent),
+            self.children_of(&department.server_path()),
+            last.is_some_and(|id| self.retired_clusters.contains_key(id)),
+        )
     }
 
     /// The agents that get the SPIFFE ID of this downstream server directly, itself included.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::Begun;
 use crate::apply::{DefaultTtls, Withdrawal, WithdrawalResult};
 use crate::machine::transfer::for_each_row;
-use crate::model::{Child, Cluster, Department, Entry, LockKind};
+use crate::model::{Cluster, Department, Entry, LockKind};
 use crate::store::{Column, Row, Store, StoreError};
 use crate::view::{StoredState, Table, Txn, View, Writes, decode};
 
@@ -49,21 +49,18 @@ pub(super) fn apply(
 
 /// [`crate::Directory::lacks_servers`] for a state that is not loaded.
 fn lacks_servers(txn: &Txn<'_>, department: &Department) -> Result<bool, StoreError> {
+    let mut servers = Vec::new();
     for id in &department.enrolled {
-        if let Some(entry) = txn.entry(id)?
-            && let Some(agent) = txn.agent(&entry.parent_path)?
-            && !agent.has_left_its_cluster()
-        {
-            return Ok(false);
+        if let Some(entry) = txn.entry(id)? {
+            servers.extend(txn.agent(&entry.parent_path)?);
         }
     }
-    if let Some(last) = department.cluster_ids.last()
-        && txn.retired_cluster(last)?.is_none()
-    {
-        return Ok(true);
-    }
     let clusters = txn.children_of(&department.server_path())?;
-    Ok(clusters.iter().any(Child::is_current))
+    let is_last_retired = match department.cluster_ids.last() {
+        Some(last) => txn.retired_cluster(last)?.is_some(),
+        None => false,
+    };
+    Ok(department.lacks_servers(servers.iter(), clusters.iter(), is_last_retired))
 }
 
 struct StateWithRekeys<'a> {

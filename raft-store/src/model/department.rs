@@ -3,7 +3,7 @@
 use chancery_identity::swarm::is_within;
 use prost::Message;
 
-use super::{Entry, FederatedBundle, Policy, SvidValues};
+use super::{Agent, Child, Entry, FederatedBundle, Policy, SvidValues};
 use crate::command::{Breach, Rule};
 use crate::view::Guard;
 
@@ -128,6 +128,19 @@ impl Department {
     /// Whether the downstream server with this path is its own cluster.
     pub fn has_server(&self, path: &str) -> bool {
         path.strip_prefix(Self::SERVERS) == Some(&self.name) || self.contains(path)
+    }
+
+    /// Whether it has a cluster, although none of its enrolled `servers` is left. `is_last_retired` is about the last
+    /// of its `cluster_ids`.
+    pub(crate) fn lacks_servers<'a>(
+        &self,
+        mut servers: impl Iterator<Item = &'a Agent>,
+        mut clusters: impl Iterator<Item = &'a Child>,
+        is_last_retired: bool,
+    ) -> bool {
+        let has_cluster =
+            !self.cluster_ids.is_empty() && !is_last_retired || clusters.any(Child::is_current);
+        has_cluster && servers.all(Agent::has_left_its_cluster)
     }
 
     /// Whether the name of an entry, a swarm or a set is reserved for it.
