@@ -99,7 +99,7 @@ impl ReachSearch {
     }
 
     /// Checks that an entry from before feature level 25 does not give a host's name to other hosts. Editors could
-    /// write such entries then. A later one is an administrator's.
+    /// write such entries then, also in their department's own cluster. A later one is an administrator's.
     pub fn check_host_name(&mut self, directory: &Directory, entry: &Entry) -> Result<(), Breach> {
         let path = entry.spiffe_path.as_str();
         if entry.position.is_some()
@@ -113,7 +113,8 @@ impl ReachSearch {
             self.work += 1;
             name.names_hosts() && name.parent_path != entry.parent_path
         });
-        match directory.departments().of_path(path) {
+        let departments = directory.departments();
+        match departments.of_path(path).or(departments.own()) {
             Some(department) if is_of_other_host => {
                 Err(Breach::new(Rule::HostName, &department.name, path, ""))
             }

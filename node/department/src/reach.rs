@@ -134,14 +134,15 @@ impl Scan {
             let mut all = of_path.into_iter().chain(departments.own());
             let namespaces = all.try_for_each(|d| d.check_namespaces(&entry.spiffe_path));
             self.other_namespaces.note("entry", &entry.id, namespaces);
+            let mut reach = Ok(());
             // The entry of a join token names a host, and matches no process.
             if of_path.is_some() && !entry.is_join_token_alias(&directory.cluster().trust_domain) {
-                let reach = search.check(directory, entry);
+                reach = search.check(directory, entry);
                 let confined = search.check_confined(directory, entry);
                 self.unconfined.note("entry", &entry.id, confined);
-                let reach = reach.and_then(|()| search.check_host_name(directory, entry));
-                self.other_hosts.note("entry", &entry.id, reach);
             }
+            let reach = reach.and_then(|()| search.check_host_name(directory, entry));
+            self.other_hosts.note("entry", &entry.id, reach);
             if search.is_long() {
                 break;
             }
@@ -192,7 +193,7 @@ impl Findings {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use chancery_raft_store::directory::SERVER_PATH;
-    use chancery_raft_store::model::{Department, Entry};
+    use chancery_raft_store::model::{Department, Entry, Estate};
     use prost::Message as _;
 
     use super::*;
@@ -241,9 +242,27 @@ mod tests {
             prefix: "/pay".into(),
             ..Department::default()
         };
+        let key = Table::Departments.key(b"pay");
+        assert_reports_older_host_name(&key, &department.encode_to_vec());
+    }
+
+    #[test]
+    fn scan_older_entry_with_the_name_of_another_host_in_own_cluster_names_it() {
+        let estate = Estate {
+            department: Some(Department {
+                name: "pay".into(),
+                prefix: "/pay".into(),
+                ..Department::default()
+            }),
+            ..Estate::default()
+        };
+        assert_reports_older_host_name(&Table::Estate.key(b"estate"), &estate.encode_to_vec());
+    }
+
+    /// The row defines a department with the prefix `/pay`.
+    fn assert_reports_older_host_name(key: &[u8], row: &[u8]) {
         let mut directory = Directory::default();
-        let (key, row) = (Table::Departments.key(b"pay"), department.encode_to_vec());
-        directory.absorb_row(&key, Some(&row)).unwrap();
+        directory.absorb_row(key, Some(row)).unwrap();
         for (sequence, id, parent, path) in [
             (1, "name", SERVER_PATH, "/pay/vault"),
             (2, "other-name", SERVER_PATH, "/pay/till"),
