@@ -32,8 +32,10 @@ wait_for_write() { eventually "$1" "[ \$(wc -l <written) -gt $(on "$1" wc -l wri
 stop_writer() {
     on "$1" systemctl stop writer
     on "$1" cat written | sort >"$dir/written-by-$1"
-    step "$1: $(wc -l <"$dir/written-by-$1") acknowledged entries, $(on "$1" cat errors | wc -l) lines of errors"
-    on "$1" sort errors | uniq -c
+    # The parent ID of these entries does not exist, which causes a warning.
+    on "$1" sed '/^warning: no agent has the ID/d' errors | sort >"$dir/errors"
+    step "$1: $(wc -l <"$dir/written-by-$1") acknowledged entries, $(wc -l <"$dir/errors") lines of errors"
+    uniq -c "$dir/errors"
 }
 
 check_written() { # the writer's host, the servers that must have its entries

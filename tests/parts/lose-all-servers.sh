@@ -12,7 +12,7 @@ store_recovery_key() { # a host, the cluster's name
 do_lose_all() {
     local first=${members[0]} host source
     on host-3 systemctl stop chancery-agent
-    eventually "$first" "chancery rotate -compromised $(printf ' -confirmServer %s' {1..99}) -force -wait 5m"
+    rotate_after_theft "$first"
     on "$first" chancery bundle show >"$dir/before.pem"
     # The status lags by a second or two, so it may still call a backup from before the revocation complete. The lock causes a later one.
     type_on "$first" "touch rotated; chancery lock -unknown -spiffeID $S/stolen-$number -reason test -for 1h"
@@ -53,6 +53,14 @@ do_lose_department() {
     type_on laptop "$invite"
     follow payments-1 back-up-and-restore 'chancery join'
     follow payments-1 back-up-and-restore 'allow-returns'
+}
+
+# The department needs up to a minute to replace its SVIDs. The offline host cannot, so the command takes all of -wait, and may exceed the limit of
+# try_on. A repeat needs the flag -resume that the first attempt prints.
+rotate_after_theft() {
+    local log=rotation-$number
+    eventually "$1" "chancery rotate -compromised $(printf ' -confirmServer %s' {1..99}) -force -wait 90s \
+        \$(grep -so -m 1 -e '-resume [^ ]*' $log) 2>>$log || { cat $log; false; }"
 }
 
 # Waits until the units have written a current backup by themselves. Prints the server of the copied file.
