@@ -53,7 +53,10 @@ files() {
     mv newest/*.age backup.age
     at 1 backup save -file state.backup
     at 1 bundle show >before
-    stop 1; stop 2
+    stop 1
+    refuses 'has no quorum' chancery backup recovery-key -config 2/chancery.toml -replace -file losing-key
+    test ! -e losing-key
+    stop 2
 
     chancery cluster rejoin -config 1/chancery.toml -yes
     rm -r 1/chancery.keys

@@ -10,7 +10,7 @@ use chancery_admin_client::session::{Session, request};
 use chancery_admin_client::target::Target;
 use chancery_admin_client::{Format, Host};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
-use chancery_api::chancery::cluster::v1::{Member, StatusRequest};
+use chancery_api::chancery::cluster::v1::{BackupStatus, Member, StatusRequest, StatusResponse};
 use chancery_backup::{Folder, RecoveryKey, WriterKey};
 use chancery_base::environment::Stopwatch;
 use chancery_base::output::{self, Existing};
@@ -27,6 +27,8 @@ use crate::local_verbs::cluster::load_config;
 const FILE_NAME: &str = "chancery.recovery-key";
 const NO_TERMINAL: &str = "there is no terminal to show the recovery key; pass -file FILE, and move that file off this machine";
 const FILE_BYTES_MAX: usize = 64 << 10;
+/// Enough for an election, or for a busy server to answer.
+const QUORUM_WAIT_MAX: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -47,7 +49,10 @@ pub(in crate::local_verbs) fn create(
         .ok()
         .flatten()
         .map(|key| (key.generation, key.id()));
-    let (generation, old_id) = members(&config, host)?
+    let status = status_with_quorum(&config, host)?;
+    let clock_offset_s = status.clock_offset_ms.unwrap_or(0) / 1_000;
+    let (generation, old_id) = status
+        .members
         .into_iter()
         .filter_map(|member| member.backup.map(|of| (of.key_generation, of.key_id)))
         .chain(own)
@@ -71,10 +76,9 @@ pub(in crate::local_verbs) fn create(
     // The user must have the key before any server encrypts for it.
     let advice = deliver(&key, file.as_deref(), host.stdout)?;
     host.report_on(file.as_deref(), &advice)?;
-    // By the time, it also wins against a key that only a stopped member has.
-    let generation = generation
-        .saturating_add(1)
-        .max(host.now_unix_s.unsigned_abs());
+    // By the majority's clock, it also wins against an earlier key that only a silent member has.
+    let now = host.now_unix_s.saturating_add(clock_offset_s);
+    let generation = generation.saturating_add(1).max(now.unsigned_abs());
     folder.set_key(&key.writer_key(&cluster_id, generation))?;
     if let Some(file) = file.as_ref().filter(|file| !chancery_cli::is_stdout(file)) {
         folder.note_recovery_key_file(file)?;
@@ -248,34 +252,73 @@ pub(in crate::local_verbs) fn read(file: Option<&PathBuf>) -> anyhow::Result<Rec
     RecoveryKey::find(&bytes).with_context(|| path.display().to_string())
 }
 
-fn wait_for_members(config: &Config, id: &str, host: &mut Host<'_>) -> anyhow::Result<String> {
+/// The key is not in the Raft log, and the newest one wins. So only one side of a partition may create one.
+fn status_with_quorum(config: &Config, host: &mut Host<'_>) -> anyhow::Result<StatusResponse> {
     let waited = Stopwatch::start();
     loop {
-        let mut others = members(config, host)?;
-        others.retain(|member| member.backup.as_ref().is_none_or(|of| of.key_id != id));
-        match others
-            .iter()
-            .find(|member| member.reachable && member.backup.is_some())
-        {
-            Some(member) if waited.elapsed() > WAIT_MAX => {
-                bail!(
-                    "node {} does not use the new key; keep both keys, and see `chancery status`",
-                    member.id
-                )
-            }
-            Some(_) => std::thread::sleep(LOOK_INTERVAL),
-            None if others.is_empty() => return Ok("All servers use the new key.\n".into()),
-            None => {
-                let ids = Vec::from_iter(others.into_iter().map(|member| member.id)).join(", ");
-                return Ok(format!(
-                    "These nodes do not answer, and will use the key after their next start: {ids}\n"
-                ));
-            }
+        let status = cluster_status(config, host)?;
+        if status.leader.is_some() && is_majority(&status.members, |_| true) {
+            return Ok(status);
         }
+        ensure!(
+            waited.elapsed() < QUORUM_WAIT_MAX,
+            "nothing was changed, because this server has no quorum, and the others could choose another key; run the \
+             command on a server that has one. If most voters are lost, pass -newRecoveryKeyFile to `chancery cluster recover`"
+        );
+        std::thread::sleep(LOOK_INTERVAL);
     }
 }
 
-fn members(config: &Config, host: &mut Host<'_>) -> anyhow::Result<Vec<Member>> {
+fn wait_for_members(config: &Config, id: &str, host: &mut Host<'_>) -> anyhow::Result<String> {
+    let waited = Stopwatch::start();
+    loop {
+        match outcome(&cluster_status(config, host)?.members, id) {
+            Ok(text) => return Ok(text),
+            Err(why) => ensure!(
+                waited.elapsed() < WAIT_MAX,
+                "{why}, so later backups may need either key. Keep both, see `chancery status`, and then repeat this command \
+                 with -replace"
+            ),
+        }
+        std::thread::sleep(LOOK_INTERVAL);
+    }
+}
+
+/// What to report if the cluster uses the key `id`, or why that is not certain.
+fn outcome(members: &[Member], id: &str) -> Result<String, String> {
+    let mut silent = Vec::new();
+    for member in members {
+        match reported(member) {
+            Some(of) if of.key_id == id => {}
+            Some(_) => return Err(format!("node {} does not use the new key", member.id)),
+            None => silent.push(member.id.as_str()),
+        }
+    }
+    if !is_majority(members, |of| of.key_id == id) {
+        return Err("no majority of the voters has confirmed the new key".into());
+    }
+    Ok(match silent.is_empty() {
+        true => "All servers use the new key.\n".into(),
+        false => format!(
+            "These nodes do not answer, and will use the key when they reconnect: {}\n",
+            silent.join(", ")
+        ),
+    })
+}
+
+/// Whether more than half of the voters answer, with a status that `counts`.
+fn is_majority(members: &[Member], counts: impl Fn(&BackupStatus) -> bool) -> bool {
+    let votes = |member: &&Member| matches!(member.role.as_str(), "leader" | "voter");
+    let voters = members.iter().filter(votes);
+    let counted = voters.clone().filter_map(reported).filter(|of| counts(of));
+    2 * counted.count() > voters.count()
+}
+
+fn reported(member: &Member) -> Option<&BackupStatus> {
+    member.backup.as_ref().filter(|_| member.reachable)
+}
+
+fn cluster_status(config: &Config, host: &mut Host<'_>) -> anyhow::Result<StatusResponse> {
     let target = Target::Socket(config.api.admin_socket.clone());
     let status = Session::run_at(target, Format::Pretty, host, async |session| {
         let mut client = ClusterClient::new(session.channel().await?);
@@ -283,5 +326,41 @@ fn members(config: &Config, host: &mut Host<'_>) -> anyhow::Result<Vec<Member>> 
             .call(client.status(request(StatusRequest::default())))
             .await
     })?;
-    Ok(status.members)
+    Ok(status)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Three voters and a learner, each with the ID of its key; empty if it does not answer.
+    fn outcome_of(keys: [&str; 4]) -> Result<String, String> {
+        let roles = ["leader", "voter", "voter", "learner"];
+        let members = Vec::from_iter((0..4).map(|at| Member {
+            id: (at + 1).to_string(),
+            role: roles[at].into(),
+            reachable: !keys[at].is_empty(),
+            backup: Some(BackupStatus {
+                key_id: keys[at].into(),
+                ..BackupStatus::default()
+            }),
+            ..Member::default()
+        }));
+        outcome(&members, "new")
+    }
+
+    #[test]
+    fn outcome_succeeds_only_if_a_majority_of_voters_and_all_that_answer_have_the_key() {
+        for (keys, is_success, part) in [
+            (["new", "new", "new", "new"], true, "All servers"),
+            (["new", "", "new", ""], true, "reconnect: 2, 4"),
+            (["new", "", "", "new"], false, "no majority"),
+            (["new", "new", "other", ""], false, "node 3"),
+        ] {
+            let found = outcome_of(keys);
+            assert_eq!(found.is_ok(), is_success, "{keys:?}");
+            let (Ok(text) | Err(text)) = found;
+            assert!(text.contains(part), "{text}");
+        }
+    }
 }
