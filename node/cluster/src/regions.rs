@@ -140,6 +140,7 @@ impl Members {
             let obstacle = match self.seen_lately(id).filter(|seen| !seen.is_outdated) {
                 None => Some("does not answer"),
                 Some(_) if !self.stays_voter(id) => Some("is about to lose its vote"),
+                Some(_) if self.is_unconfirmed(id) => Some("is not confirmed after a theft"),
                 Some(_) if !caught_up.contains(&id) => Some("has not caught up"),
                 Some(seen)
                     if is_much_slower(Duration::from_millis(seen.status.write_ms), own_write) =>

@@ -3,6 +3,9 @@
 //! Raft replaces only a leader whose heartbeats stop. They continue if a firewall lets the leader call
 //! out but nobody call in, and if its disk is slow. The leader compares itself with a majority, so a
 //! fault that all voters have does not move leadership.
+//!
+//! A leader also hands over while a rotation after a theft withholds the CA keys from it. Only the leader renews the
+//! certificate of istiod, and the others create the rotation's keys only after a wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -66,8 +69,9 @@ impl Members {
             .current()
             .filter(|_| consensus.disk().is_stalled());
         let own_write = stall.unwrap_or_else(|| consensus.inner.writes.best());
+        let is_unconfirmed = self.is_unconfirmed(consensus.me());
         // The usual case, in which `decide` finds no reason.
-        if own_write < SLOW_WRITE && !self.is_reported_unreachable() {
+        if own_write < SLOW_WRITE && !self.is_reported_unreachable() && !is_unconfirmed {
             return None;
         }
         let caught_up = consensus.caught_up();
@@ -80,6 +84,7 @@ impl Members {
             let voter = Voter {
                 can_lead: !seen.status.disk_stalled
                     && (stall.is_some() || keeps_it && caught_up.contains(&id)),
+                is_unconfirmed: self.is_unconfirmed(id),
                 write: Duration::from_millis(seen.status.write_ms),
                 unreachable: seen.status.unreachable,
             };
@@ -87,17 +92,25 @@ impl Members {
         }
         let own = Voter {
             can_lead: false,
+            is_unconfirmed,
             write: own_write,
             unreachable: Vec::new(),
         };
         voters.insert(consensus.me(), own);
         decide(consensus.me(), &voters, ids.len())
     }
+
+    /// Whether a person must confirm this member before it gets the keys of the open rotation.
+    pub(super) fn is_unconfirmed(&self, id: u64) -> bool {
+        let state = self.consensus.registry().read();
+        state.unconfirmed_members().any(|m| m.node_id == id)
+    }
 }
 
 /// A voter that answers the leader, or the leader itself.
 struct Voter {
     can_lead: bool,
+    is_unconfirmed: bool,
     write: Duration,
     /// The members that it cannot call.
     unreachable: Vec<u64>,
@@ -116,23 +129,27 @@ fn decide(
         });
         2 * linked.count() > count
     };
-    let is_faster = |voter: &&Voter| is_much_slower(own.write, voter.write);
-    let is_reachable = has_majority(leader, own);
-    if is_reachable && 2 * voters.values().filter(is_faster).count() <= count {
-        return None;
-    }
-    let heirs: BTreeSet<u64> = voters
-        .iter()
-        .filter(|(id, voter)| voter.can_lead && has_majority(**id, voter))
-        .filter(|(_, voter)| !is_reachable || is_faster(voter))
-        .map(|(id, _)| *id)
-        .collect();
-    let reason = if is_reachable {
-        "slow_disk"
-    } else {
-        "unreachable"
+    let heirs = |reason: &'static str, is_better: &dyn Fn(&Voter) -> bool| {
+        let heirs: BTreeSet<u64> = voters
+            .iter()
+            .filter(|(id, voter)| voter.can_lead && has_majority(**id, voter) && is_better(voter))
+            .map(|(id, _)| *id)
+            .collect();
+        (!heirs.is_empty()).then_some((reason, heirs))
     };
-    (!heirs.is_empty()).then_some((reason, heirs))
+    let is_faster = |voter: &Voter| is_much_slower(own.write, voter.write);
+    if !has_majority(leader, own) {
+        heirs("unreachable", &|_| true)
+    } else if 2 * voters.values().filter(|voter| is_faster(voter)).count() > count {
+        heirs("slow_disk", &is_faster)
+    } else if own.is_unconfirmed {
+        // A voter with a much slower disk could hand leadership back.
+        heirs("unconfirmed", &|voter| {
+            !voter.is_unconfirmed && !is_much_slower(voter.write, own.write)
+        })
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
@@ -141,9 +158,14 @@ mod tests {
 
     /// The decision of leader 1. Each voter has milliseconds for a write, and members that it cannot call.
     fn decided(count: usize, answering: &[(u64, &[u64])]) -> String {
+        decided_with(&[], count, answering)
+    }
+
+    fn decided_with(unconfirmed: &[u64], count: usize, answering: &[(u64, &[u64])]) -> String {
         let voters = (1..).zip(answering).map(|(id, (ms, unreachable))| {
             let voter = Voter {
                 can_lead: id != 1,
+                is_unconfirmed: unconfirmed.contains(&id),
                 write: Duration::from_millis(*ms),
                 unreachable: unreachable.to_vec(),
             };
@@ -165,6 +187,18 @@ mod tests {
             "",
             "every quorum has the slow disk"
         );
+    }
+
+    #[test]
+    fn decide_unconfirmed_leader_needs_a_confirmed_successor_that_stays() {
+        let with = |unconfirmed: &[u64], ms: [u64; 3]| {
+            decided_with(unconfirmed, 3, &ms.map(|ms| (ms, &[][..])))
+        };
+        assert_eq!(with(&[1], [1, 1, 1]), "unconfirmed {2, 3}");
+        assert_eq!(with(&[1, 2], [1, 1, 1]), "unconfirmed {3}");
+        assert_eq!(with(&[1], [1, 1, 400]), "unconfirmed {2}");
+        assert_eq!(with(&[1, 2, 3], [1, 1, 1]), "");
+        assert_eq!(with(&[2], [1, 1, 1]), "");
     }
 
     #[test]

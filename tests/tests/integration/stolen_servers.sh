@@ -123,6 +123,16 @@ held_back() {
     as alice lock -server 3 -reason test -confirmServer 4 -force -wait 1s
     at 4 invite admin later >/dev/null
     eventually verifies 4 after
+
+    # The minted SVID keeps this rotation open. A server that joins through node 2 gets no keys, and does not stay the leader.
+    refuses 'may still be trusted' at 1 rotate -compromised -confirmServer 2 -confirmServer 4 -wait 0s
+    at 2 invite server -replaces 4 -force | set_up 5 join
+    launch 5
+    eventually hands_leadership_on 5
+}
+hands_leadership_on() {
+    at 1 cluster transfer-leader -to "$1" || true
+    grep 'leader_health_transfer.*unconfirmed' "$1.log"
 }
 
 # On the stolen machine $2, the thief makes Eve an administrator. She invites the machine $3 through the honest machine $1.

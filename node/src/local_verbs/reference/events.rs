@@ -132,7 +132,7 @@ const ADMIN: &[[&str; 3]] = &[
     ["`config_reloaded`", "`changed`, `needs_restart`",
         "this server has [read its file again](guides/settings.md)"],
     ["`leader_health_transfer`", "`reason`",
-        "the leader hands over, because a majority cannot call it (`unreachable`) or has [much faster disks](runbooks/change-members.md#the-disk-does-not-answer) (`slow_disk`), or because the parent cluster refuses it (`parent_locked_out`). With `parent_unreachable`, this server asks to take over, because it reaches the parent cluster and the leader does not"],
+        "the leader hands over, because a majority cannot call it (`unreachable`) or has [much faster disks](runbooks/change-members.md#the-disk-does-not-answer) (`slow_disk`), because it gets no CA keys until it is confirmed after a theft (`unconfirmed`), or because the parent cluster refuses it (`parent_locked_out`). With `parent_unreachable`, this server asks to take over, because it reaches the parent cluster and the leader does not"],
     ["`leader_region_transfer`", "`to`, `region`, `confirmed`",
         "the leader handed over to a voter in [its preferred region](guides/regions.md#keep-the-leader-in-a-region). `confirmed` is false if that voter did not take over within 2 s"],
     ["`clock_set` *", "`before_unix_ms`, `unix_ms`",
