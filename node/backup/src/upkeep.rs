@@ -16,7 +16,7 @@ use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::consensus::{FULL_BACKUP_MISSING, RECOVERY_KEY_ON_SERVER};
 use chancery_grpc_service::grpc_service;
-use chancery_raft_store::model::{AuthorityKind, EpochEnd};
+use chancery_raft_store::model::{AuthorityKind, EpochEnd, RunningTime};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
@@ -40,6 +40,9 @@ const AGE_MAX_S: u64 = 27 * 3_600;
 
 /// The same if the server writes its backups itself.
 const OWN_AGE_MAX_S: u64 = 24 * 3_600;
+/// The time that an installed cluster has to get a recovery key.
+const SETUP_TIME: RunningTime = RunningTime(86_400_000);
+const LACKS_KEY: &str = "it writes no full backups, because the cluster has no recovery key; run `chancery backup recovery-key` on a server";
 const LACKS_WITHDRAWALS: &str =
     "its last full backup lacks the latest changes that took access away";
 
@@ -56,6 +59,8 @@ pub struct Upkeep {
     pub folder: Folder,
     /// Whether the package's units write backups. Otherwise the first one is overdue only after a day.
     pub is_packaged: bool,
+    /// Whether the cluster needs a recovery key. One that will be thrown away does not.
+    pub needs_key: bool,
     /// For a server that writes its backups itself.
     pub write: Option<WriteBackup>,
     /// The object store.
@@ -133,8 +138,12 @@ impl Upkeep {
             if let Some(at) = status.full_written_at.max(status.state_saved_at) {
                 chancery_telemetry::last_backup(at.unsigned_abs());
             }
-            let overdue =
-                due.filter(|_| is_overdue(due_since.elapsed(), self.is_packaged, &seen.last));
+            let running = self.state.cluster_time().running();
+            let lacks_key =
+                self.needs_key && is_key_overdue(&status, self.others_generation(), running);
+            let overdue = due
+                .filter(|_| is_overdue(due_since.elapsed(), self.is_packaged, &seen.last))
+                .or(lacks_key.then_some(LACKS_KEY));
             let problem = match self.fetch_newer_key(&status).await.and(seen.key) {
                 Err(error) => Some(format!("{error:#}")),
                 Ok(_) => seen.last.failure.or(overdue.map(str::to_owned)),
@@ -334,6 +343,15 @@ fn is_overdue(due_for: Duration, is_packaged: bool, last: &LastFullBackup) -> bo
     }
 }
 
+/// Whether no member has a key after [`SETUP_TIME`]. A server that has just joined gets that of the others.
+fn is_key_overdue(
+    own: &BackupStatus,
+    others_generation: Option<u64>,
+    running: RunningTime,
+) -> bool {
+    own.key_id.is_empty() && others_generation == Some(0) && running >= SETUP_TIME
+}
+
 /// Uses `key` from now on, unless this server has a newer one.
 fn adopt(folder: &Folder, mut key: WriterKey, cluster_id: &str) -> anyhow::Result<()> {
     cluster_id.clone_into(&mut key.cluster_id);
@@ -375,6 +393,27 @@ impl BackupPeer for PeerService {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn is_key_overdue_after_a_day_if_no_member_has_one() {
+        for (key_id, others_generation, running, expected) in [
+            ("", Some(0), SETUP_TIME, true),
+            ("", Some(0), RunningTime(SETUP_TIME.0 - 1), false),
+            ("", Some(1), SETUP_TIME, false),
+            ("", None, SETUP_TIME, false),
+            ("18ffef84", Some(0), SETUP_TIME, false),
+        ] {
+            let own = BackupStatus {
+                key_id: key_id.into(),
+                ..BackupStatus::default()
+            };
+            let found = is_key_overdue(&own, others_generation, running);
+            assert_eq!(
+                found, expected,
+                "{key_id} {others_generation:?} {running:?}"
+            );
+        }
+    }
 
     #[test]
     fn is_overdue_first_backup_without_the_package_has_27_hours() {

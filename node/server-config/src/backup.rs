@@ -15,7 +15,7 @@ pub struct Backup {
     pub keep: u16,
     /// File with the key that writes them.
     pub key_file: Option<PathBuf>,
-    /// Whether that file is needed to found a cluster.
+    /// Whether that file is needed to found a cluster, and a missing recovery key is a condition.
     pub require_key: bool,
 }
 
@@ -28,7 +28,7 @@ pub(super) fn read(file: &mut ConfigFile) -> Backup {
         directory: file.optional("backup.directory", path(), "none", "Folder into which the server itself writes full backups, for machines without the package's timer."),
         keep: file.or("backup.keep", integer(1, 65_535), "14", "Number of daily backups that stay in `backup.directory`."),
         key_file: file.optional("backup.key_file", path(), "none", "File with the key that writes full backups, from `chancery backup recovery-key -writerKeyFile`. The cluster uses it unless it has a newer key."),
-        require_key: file.or("backup.require_key", boolean(), "false", "Servers in `cluster.peers` form no new cluster without `backup.key_file`. An existing cluster is not affected."),
+        require_key: file.or("backup.require_key", boolean(), "false", "Servers in `cluster.peers` form no new cluster without `backup.key_file`. An existing cluster without a recovery key keeps running, and reports `full_backup_missing`."),
     }
 }
 

@@ -209,6 +209,7 @@ pub(super) fn spawn_backups(parts: &Parts, tasks: &mut JoinSet<()>) -> anyhow::R
         channels: parts.settings.channels.clone(),
         folder: folder.clone(),
         is_packaged,
+        needs_key: is_packaged || config.backup.require_key,
         write: writes_itself.then(|| {
             crate::backup::own_backups(config.clone(), node.record.clone(), cluster.state.clone())
         }),

@@ -36,7 +36,7 @@ kinds! {
         remedy: "Check the file system and the permissions of the data directory.",
         runbook: "runbooks/change-members.md#the-disk-is-full";
     FULL_BACKUP_MISSING: "full_backup_missing", Warning,
-        meaning: "A server's last full backup failed or is incomplete, or the next one has been due for ten minutes.",
+        meaning: "A server's last full backup failed or is incomplete, or the next one has been due for ten minutes. Or a cluster has run for a day without a recovery key, and has the package's admin socket or `backup.require_key`.",
         remedy: "Correct the cause. The server then gets a new backup within minutes; with the package, `chancery-backup.timer` must be active for that.",
         runbook: "runbooks/back-up-and-restore.md#back-up";
     BACKUP_NOT_SENT: "backup_not_sent", Warning,
