@@ -20,6 +20,7 @@ use super::plan::CachedSvid;
 use super::registry::{Registry, RegistryBuilder};
 use super::restart_file::RestartFile;
 use crate::config::Config;
+use crate::entry::Entry;
 
 /// How long a starting agent waits for the servers before it serves what it has saved.
 pub(crate) const PROMPT_ANSWER: Duration = Duration::from_millis(1_500);
@@ -123,7 +124,7 @@ impl RestartCache {
         }
     }
 
-    /// `None` unless an SVID is still valid.
+    /// `None` unless an SVID may still be valid.
     pub(super) fn load(&self, config: &Config) -> Option<Saved> {
         let bytes = self.file.as_ref()?.read().ok()?;
         let saved = decode(&bytes, config).inspect_err(|error| {
@@ -142,15 +143,11 @@ impl RestartCache {
     ) {
         let Some(file) = &self.file else { return };
         let now = environment::now();
-        let is_served = |cached: &&CachedSvid| {
+        let is_kept = |cached: &&CachedSvid| {
             let entry = registry.entries.get(&cached.entry.id);
-            entry.is_some_and(|entry| cached.serves(entry, now))
+            entry.is_some_and(|entry| may_serve(cached, entry, now))
         };
-        let svids: Vec<_> = svids
-            .values()
-            .filter(is_served)
-            .map(SavedSvid::of)
-            .collect();
+        let svids: Vec<_> = svids.values().filter(is_kept).map(SavedSvid::of).collect();
         let Some(expires_at) = svids.iter().map(|svid| svid.expires_at).max() else {
             return file.remove();
         };
@@ -242,9 +239,15 @@ impl SavedSvid {
             spread: 0.0,
             wanted_at: now,
         };
-        cached
-            .serves(entry, now)
-            .then(|| (entry.id.clone(), cached))
+        may_serve(&cached, entry, now).then(|| (entry.id.clone(), cached))
+    }
+}
+
+/// Whether the SVID can be served now, or after a jump of the host's date has been corrected.
+fn may_serve(cached: &CachedSvid, entry: &Entry, now: i64) -> bool {
+    match cached.arrival.has_jumped(now) {
+        true => cached.serves(entry, cached.svid.issued_at),
+        false => cached.serves(entry, now),
     }
 }
 

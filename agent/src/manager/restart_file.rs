@@ -30,7 +30,8 @@ pub(super) struct RestartFile {
 }
 
 impl RestartFile {
-    /// Chooses the folder, and deletes the expired files of all agents in it.
+    /// Chooses the folder, and deletes the expired files of other agents in it. The date may be wrong, so the ages of
+    /// the SVIDs decide about this agent's file.
     ///
     /// # Errors
     /// Why each folder is unsuitable.
@@ -64,11 +65,9 @@ impl RestartFile {
     ) -> Result<Self, String> {
         let mut problems = Vec::new();
         for folder in folders {
-            match prepare(&folder, mounted) {
-                Ok(()) => {
-                    let path = folder.join(file_name(data_dir));
-                    return Ok(Self { folder, path });
-                }
+            let path = folder.join(file_name(data_dir));
+            match prepare(&folder, mounted, &path) {
+                Ok(()) => return Ok(Self { folder, path }),
                 Err(error) => problems.push(format!("{}: {error}", folder.display())),
             }
         }
@@ -180,7 +179,7 @@ fn default_folders(variable: fn(&'static str) -> Option<OsString>) -> Vec<PathBu
         .collect()
 }
 
-fn prepare(folder: &Path, mounted: &[&Path]) -> io::Result<()> {
+fn prepare(folder: &Path, mounted: &[&Path], own: &Path) -> io::Result<()> {
     let existing = folder.ancestors().find_map(|path| path.canonicalize().ok());
     let existing = existing.ok_or(io::ErrorKind::NotFound)?;
     if rustix::fs::statfs(&existing)?.f_type != nix::libc::TMPFS_MAGIC {
@@ -201,6 +200,7 @@ fn prepare(folder: &Path, mounted: &[&Path]) -> io::Result<()> {
     for file in std::fs::read_dir(folder)?.flatten() {
         let modified = file.metadata().and_then(|found| found.modified());
         if file.file_name().as_bytes().starts_with(PREFIX.as_bytes())
+            && file.path() != own
             && modified.is_ok_and(|at| at < expired)
         {
             // Another agent may be faster.
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn open_deletes_only_expired_files_of_agents() {
+    fn open_deletes_only_expired_files_of_other_agents() {
         let memory = tempfile::tempdir_in("/dev/shm").expect("a directory");
         let file = |data_dir| open(&[memory.path()], Path::new("/none"), data_dir).expect("opens");
         let other = std::fs::File::create(memory.path().join("other")).expect("is created");
@@ -284,8 +284,12 @@ mod tests {
         file("/b")
             .write(b"b", environment::now() - 3_600)
             .expect("writes");
-        assert!(file("/b").read().is_err());
+        let expired = file("/b");
+        assert!(expired.exists());
         assert_eq!(*file("/a").read().expect("is kept"), b"a");
+        assert!(!expired.exists());
+        file("/c");
+        assert!(file("/a").exists());
         assert!(memory.path().join("other").exists());
     }
 }

@@ -33,6 +33,16 @@ outage() {
     run_agent web
     eventually serves '/pay /metrics'
     [ "$(certificate)" = "$before" ]
+    # A start with a date that is 60 days ahead serves nothing, but loses nothing either.
+    mkdir clock
+    echo 5184000000 >clock/all
+    crash web
+    : >web.log
+    CHANCERY_FAULT_CLOCK_DIR=$PWD/clock run_agent web
+    eventually grep -q 'from before the restart' web.log
+    serves ''
+    rm clock/all
+    eventually serves '/pay /metrics'
     # Servers that hang are no different, and neither is a second restart.
     start 1
     eventually has_other_certificate "$before"
