@@ -113,6 +113,11 @@ theft() {
     refuses 'unable to get local issuer' openssl verify -CAfile web-1/bundle.0.pem stolen/svid.pem
     copy_svid web-1 "$S/deploy" honest
     administers honest
+
+    at 1 bundle show | at 1 bundle set -id spiffe://planted.test
+    at 1 federation create -trustDomain fetched.test -bundleEndpointProfile https_web -bundleEndpointURL "https://127.0.0.1:$((PORT + 3))"
+    prints 'Bundles of other trust domains.*: planted.test' at 1 rotate -compromised -dryRun
+    grep -q 'Federation relationships.*: fetched.test' out
 }
 
 # Mints an SVID into this folder. It fails if the SVID is below the root in before.pem.

@@ -267,8 +267,11 @@ department_member() {
             fails grep 'its cluster has removed' out
     }
     eventually waits_only_for_node_4
+    refuses 'lab/4 has confirmed nothing' at 1 lock -server shop/3 -reason test -confirmServer lab/4
+    prints 'cannot confirm the servers of departments' at 1 rotate -compromised -confirmServer 4 -dryRun
+    refuses "in that department's cluster" at 1 rotate -compromised -pinChanged
     roots 1 1
-    at 1 lock -server shop/3 -reason test -confirmServer 2 -confirmServer 4 -confirmServer 1 -force -wait 1s
+    at 1 lock -server shop/3 -reason test -confirmServer 2 -confirmServer shop/4 -confirmServer 1 -force -wait 1s
     fails trusted stolen
     fails validate till "$token"
     for n in 2 3 5; do eventually verifies "$n" shop/after; done

@@ -203,6 +203,10 @@ fn warnings(directory: &Directory, rotation: &Rotation) -> Vec<String> {
             format!("these servers of {id} get a CA under the new root: {servers}. If one is not a member of that cluster, lock it and rotate again")
         }));
     }
+    let held_back = BTreeSet::from_iter(directory.servers_to_confirm().map(|agent| &agent.path));
+    warnings.extend(list_by(held_back.into_iter(), |path| names.of(path)).map(|servers| {
+        format!("this command cannot confirm the servers of departments, so these stay held back: {servers}. Confirm or lock each with `chancery lock -server`")
+    }));
     let clusters = directory
         .children()
         .filter(|child| directory.downstream_entry(&child.path).is_some());
@@ -401,6 +405,10 @@ pub(crate) fn recent(directory: &Directory, facts: &Facts) -> Vec<String> {
         .federation()
         .authorities()
         .filter(|key| key.is_appended());
+    let (federation, estate) = (directory.federation(), directory.departments().estate());
+    let bundles = federation.bundles_after(0);
+    let bundles = Vec::from_iter(bundles.filter(|bundle| !estate.has(&bundle.trust_domain)));
+    let relationships = Vec::from_iter(federation.relationships_after(0));
     let groups = [
         (
             "Hosts that joined in the last week (`chancery host list`)",
@@ -422,6 +430,18 @@ pub(crate) fn recent(directory: &Directory, facts: &Facts) -> Vec<String> {
             "Roles, which have no date (`chancery role list`)",
             list_by(directory.access().bindings(), |binding| {
                 format!("{} ({})", binding.subject, binding.role().as_str())
+            }),
+        ),
+        (
+            "Bundles of other trust domains, which have no date, and to which the thief may have added a key (`chancery bundle list`)",
+            list_by(bundles.into_iter().rev(), |bundle| {
+                bundle.trust_domain.clone()
+            }),
+        ),
+        (
+            "Federation relationships, which have no date (`chancery federation list`)",
+            list_by(relationships.into_iter().rev(), |one| {
+                format!("{} ({:.128})", one.trust_domain, one.endpoint_url)
             }),
         ),
         (

@@ -73,6 +73,9 @@ impl RotationApi for RotationService {
                 if let Some(open) = repeat::undecided(&directory, &begin, restart) {
                     return Err(open.refusal());
                 }
+                if asked.pin_changed {
+                    refuse_pin_of_department(&directory)?;
+                }
                 // An earlier attempt of this call may still be on its way to the log.
                 let last = directory.rotations().last.as_ref();
                 begin.follows = Some(last.map_or(0, |last| last.sequence));
@@ -321,6 +324,18 @@ fn downstream_path(directory: &Directory, id: &str, now: i64) -> Result<String, 
         Err(Status::not_found(format!(
             "{id:.256} is not the SPIFFE ID of a downstream server; `chancery cluster children` lists them"
         )))
+    }
+}
+
+/// `-pinChanged` does not reach a department, whose rotation would still wait after this one has ended.
+fn refuse_pin_of_department(directory: &Directory) -> Result<(), Status> {
+    let mut owed = directory.rotations().owed.iter();
+    match owed.any(|owed| !owed.awaits_pin && !owed.agent_paths.is_empty()) {
+        true => Err(Status::failed_precondition(
+            "nothing has changed. -pinChanged is about this cluster's HSM, but the stolen server is a department's. Run this command \
+             in that department's cluster; the rotation here then begins by itself",
+        )),
+        false => Ok(()),
     }
 }
 

@@ -13,7 +13,7 @@ use chancery_raft_store::model::{Agent, ChildStanding, Department, DownstreamMem
 use chancery_raft_store::{Command, Directory};
 use tonic::Status;
 
-use super::{ASK_ADMINISTRATOR, Incident};
+use super::{ASK_ADMINISTRATOR, Incident, split_node};
 
 impl Incident<'_> {
     /// Returns whether a rotation is owed.
@@ -25,11 +25,13 @@ impl Incident<'_> {
             .as_ref()
             .is_some_and(|member| member.is_stolen);
         let suspects = suspects(&state.local(), &stolen, &path, is_repeat, state.own_clock());
+        let department = state.local().departments().of_server(&path).cloned();
         let open = self.suspect(
             suspects
                 .iter()
                 .map(|(_, suspect)| suspect.clone())
                 .collect(),
+            department.as_ref().map(|one| one.name.as_str()),
         );
         let address = service.address_of(&stolen).await;
         if !is_repeat {
@@ -48,12 +50,7 @@ impl Incident<'_> {
         if let Some(address) = address {
             self.lock_host_at(address).await;
         }
-        let isolated = state
-            .local()
-            .departments()
-            .of_server(&path)
-            .filter(|d| d.is_isolated())
-            .cloned();
+        let isolated = department.filter(|one| one.is_isolated());
         match stolen.member.as_deref().filter(|member| member.node_id != 0) {
             Some(member) => {
                 self.response.cluster_id.clone_from(&member.cluster_id);
@@ -133,11 +130,8 @@ impl Incident<'_> {
 
 /// The agent of the server, and the path with which it calls as a downstream server.
 fn find(directory: &Directory, name: &str) -> Result<(Arc<Agent>, String), Status> {
-    let by_node = name.split_once('/').and_then(|(department, node)| {
-        Some((
-            directory.departments().get(department)?,
-            node.parse::<u64>().ok()?,
-        ))
+    let by_node = split_node(name).and_then(|(department, node_id)| {
+        Some((directory.departments().get(department)?, node_id))
     });
     let agent = match by_node {
         Some((department, node_id)) => {

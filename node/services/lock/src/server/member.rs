@@ -64,7 +64,9 @@ impl Incident<'_> {
         // A remote caller may have reached any server, also the thief's.
         let called = if self.call.actor.is_local() { me } else { 0 };
         let suspects = suspects(&service.state.local(), node_id, called, is_repeat);
-        let unconfirmed = self.suspect(suspects);
+        let own = service.state.local().departments().own().cloned();
+        let department = own.as_ref().map(|own| own.name.as_str());
+        let unconfirmed = self.suspect(suspects, department);
         if self.may_administer {
             let is_confirmed = |member: &Member| {
                 let id = member.node_id;
@@ -85,12 +87,7 @@ impl Incident<'_> {
             self.response.failures.push(format!("Node {node_id} is still a member, and its keys are still trusted. {ASK_ADMINISTRATOR}"));
         }
         if service.has_parent {
-            let name = service
-                .state
-                .local()
-                .departments()
-                .own()
-                .map_or("NAME".to_owned(), |own| own.name.clone());
+            let name = department.unwrap_or("NAME");
             self.response.failures.push(format!(
                 "The parent cluster still trusts the server's keys. Its administrator must run `chancery lock -server {name}/{node_id}`"
             ));

@@ -107,9 +107,28 @@ impl Incident<'_> {
         self.response.steps.push(format!("{verb} {what}."));
     }
 
-    /// Reports those that the request does not confirm, and returns their names.
-    fn suspect(&mut self, suspects: Vec<api::Suspect>) -> BTreeSet<String> {
-        let is_named = |text: &String| self.asked.confirmed.contains(text);
+    /// Reports those that the request does not confirm, and returns their names. `department` is that of their cluster.
+    fn suspect(
+        &mut self,
+        suspects: Vec<api::Suspect>,
+        department: Option<&str>,
+    ) -> BTreeSet<String> {
+        let mut confirmed = BTreeSet::new();
+        for name in &self.asked.confirmed {
+            match split_node(name) {
+                Some((other, _)) if Some(other) != department => self.response.failures.push(format!(
+                    "-confirmServer {name:.256} has confirmed nothing, because the stolen server is in another cluster. Correct the \
+                     name, or pass it to `lock -server` for the stolen server of that department"
+                )),
+                Some((_, node_id)) => {
+                    confirmed.insert(node_id.to_string());
+                }
+                None => {
+                    confirmed.insert(name.clone());
+                }
+            }
+        }
+        let is_named = |text: &String| confirmed.contains(text);
         // A thief's server may claim the ID of another.
         let is_unique =
             |one: &api::Suspect| suspects.iter().filter(|other| other.id == one.id).count() == 1;
@@ -217,6 +236,12 @@ impl Incident<'_> {
             tokio::time::sleep(INTERVAL).await;
         }
     }
+}
+
+/// The parts of `DEPARTMENT/NODE`.
+fn split_node(name: &str) -> Option<(&str, u64)> {
+    let (department, node) = name.split_once('/')?;
+    Some((department, node.parse().ok()?))
 }
 
 /// The `stolen` server's successors by a relation of "joined through", through any number of steps.
