@@ -27,7 +27,7 @@
 //! - No entry counts that has another selector than the pod's UID, because nothing here checks one.
 //! - The extra roots go only to proxies and to the mesh's ConfigMaps, never into the trust bundle.
 //! - The policy denies no principal that is not locked, except one that nobody can have.
-//! - A leader does not begin to write to a mesh whose ConfigMap belongs to another CA.
+//! - A leader does not begin to write to a mesh whose ConfigMap belongs to another CA, even of the same trust domain.
 
 mod ca;
 mod check;

@@ -23,6 +23,8 @@ pub(crate) const KEY: &str = "root-cert.pem";
 /// The annotation with a digest of the trust domain and the roots that were written. istiod keeps annotations when it
 /// replaces the roots, so a constant would not show who wrote them.
 const MARK: &str = "chancery/roots-sha256";
+/// The annotation with the ID of the cluster that wrote them.
+const WRITER: &str = "chancery/cluster-id";
 
 pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
 /// Pause before a failed write is repeated.
@@ -37,6 +39,7 @@ pub(crate) type Digests = BTreeSet<Vec<u8>>;
 /// A ConfigMap.
 pub(crate) struct Found {
     mark: Option<String>,
+    writer: String,
     roots: Digests,
 }
 
@@ -84,18 +87,23 @@ impl Publisher<'_> {
     /// Whether the mesh is this CA's; `false` while that is unknown, or this cluster has no root yet.
     ///
     /// The ConfigMap of istiod's namespace decides for the whole mesh. Another CA's is taken over only if that changes
-    /// nothing for the running proxies: they already trust a root of ours, and lose no other.
+    /// nothing for the running proxies: they already trust a root of ours, and lose no other. Another cluster of this
+    /// trust domain counts as the same CA only if it has a root in common with this one.
     pub(crate) fn may_write(&self) -> Result<bool, String> {
         self.ca.check_allowed()?;
         let issuer = &self.ca.server.issuer;
         let (own, wanted) = (digests(&issuer.bundle().roots()), digests(&self.ca.roots()));
         let namespace = &self.mesh.settings.istiod_namespace;
+        let own_ids = self.own_cluster_ids();
         let config_maps = self.config_maps.objects();
         let Some(config_maps) = config_maps.as_ref().filter(|_| !own.is_empty()) else {
             return Ok(false);
         };
-        let foreign = config_maps.get(namespace);
-        let problem = match foreign.filter(|found| !self.is_own(found)) {
+        let is_foreign = |found: &&Found| {
+            !self.is_own(found)
+                || (!own_ids.contains(&found.writer) && found.roots.is_disjoint(&own))
+        };
+        let problem = match config_maps.get(namespace).filter(is_foreign) {
             Some(found) if found.roots.is_empty() => return Ok(true),
             Some(found) if found.roots.is_disjoint(&own) => "has no root of this cluster",
             Some(found) if !found.roots.is_subset(&wanted) => {
@@ -104,11 +112,20 @@ impl Publisher<'_> {
             _ => return Ok(true),
         };
         Err(format!(
-            "the ConfigMap {namespace}/{NAME} belongs to another CA, and {problem}. Move the mesh as the guide to Istio says; if no \
-             mesh uses that CA any more, delete this ConfigMap"
+            "the ConfigMap {namespace}/{NAME} belongs to another CA, and {problem}. Restore that CA if it was lost, or move the mesh \
+             as the guide to Istio says. If you give that CA up, delete this ConfigMap and restart the proxies"
         ))
     }
 
+    /// The ID of this cluster, and those that it had before its restores and recoveries.
+    fn own_cluster_ids(&self) -> Vec<String> {
+        let directory = self.ca.server.state.local();
+        let cluster = directory.cluster();
+        let past = cluster.past_epochs.iter().map(|epoch| &epoch.cluster_id);
+        past.chain([&cluster.id]).cloned().collect()
+    }
+
+    /// Whether a cluster of this trust domain has written these roots.
     fn is_own(&self, found: &Found) -> bool {
         found.mark.as_ref() == Some(&self.mark(&found.roots))
     }
@@ -186,6 +203,7 @@ impl Publisher<'_> {
 
     /// The namespaces whose ConfigMap is missing or differs. One that is no longer selected may still have proxies.
     fn outdated(&self, wanted: &Digests) -> BTreeSet<String> {
+        let own_ids = self.own_cluster_ids();
         let (namespaces, config_maps) = (self.namespaces.objects(), self.config_maps.objects());
         let (Some(namespaces), Some(config_maps)) = (&*namespaces, &*config_maps) else {
             return BTreeSet::new();
@@ -198,13 +216,16 @@ impl Publisher<'_> {
             .filter(|namespace| namespaces.get(*namespace) != Some(&false))
             .filter(|namespace| {
                 let found = config_maps.get(*namespace);
-                !found.is_some_and(|found| self.is_own(found) && found.roots == *wanted)
+                !found.is_some_and(|found| {
+                    self.is_own(found) && own_ids.contains(&found.writer) && found.roots == *wanted
+                })
             })
             .cloned()
             .collect()
     }
 
     async fn write(&self, namespace: &str, pem: &str) -> Result<(), Error> {
+        let cluster_id = self.ca.server.state.local().cluster().id.clone();
         let object = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
@@ -212,7 +233,7 @@ impl Publisher<'_> {
                 "name": NAME,
                 "namespace": namespace,
                 "labels": {"istio.io/config": "true"},
-                "annotations": {MARK: self.mark(&digests_in(pem.as_bytes()))},
+                "annotations": {MARK: self.mark(&digests_in(pem.as_bytes())), WRITER: cluster_id},
             },
             "data": {KEY: pem},
         });
@@ -232,8 +253,10 @@ fn namespace(object: &DynamicObject) -> Option<(String, bool)> {
 fn config_map(object: &DynamicObject) -> Option<(String, Found)> {
     let metadata = &object.metadata;
     let pem = object.data["data"][KEY].as_str().unwrap_or_default();
+    let annotation = |name: &str| metadata.annotations.as_ref()?.get(name).cloned();
     let found = Found {
-        mark: (metadata.annotations.as_ref()).and_then(|all| all.get(MARK).cloned()),
+        mark: annotation(MARK),
+        writer: annotation(WRITER).unwrap_or_default(),
         roots: digests_in(pem.as_bytes()),
     };
     Some((metadata.namespace.clone()?, found))

@@ -191,6 +191,34 @@ async fn mesh_of_another_ca_is_taken_over_only_when_it_trusts_both() -> anyhow::
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mesh_of_a_lost_cluster_keeps_its_roots_until_they_are_deleted() -> anyhow::Result<()> {
+    let mesh = Mesh::new().await?;
+    let lost = mesh.start(1, "")?;
+    let old = bundle(&lost, &lost.nodes()[0])?;
+    for namespace in ["istio-system", "shop"] {
+        mesh.until_roots(namespace, &old).await?;
+    }
+    let istiod = mesh.until_istiod(&old, &[]).await?;
+    drop(lost);
+
+    let cluster = mesh.start(1, "")?;
+    let node = &cluster.nodes()[0];
+    let refusal = "has no root of this cluster";
+    until_output(
+        (&cluster, node),
+        "cluster status -output json",
+        refusal,
+        true,
+    )
+    .await?;
+    mesh.until_roots("shop", &old).await?;
+    ensure!(mesh.until_istiod(&old, &[]).await? == istiod);
+
+    mesh.set_config_map("istio-system", "DELETED", &[]);
+    mesh.until_roots("shop", &bundle(&cluster, node)?).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn publish_off_writes_nothing() -> anyhow::Result<()> {
     let mesh = Mesh::new().await?;
     let cluster = start(1, &mesh.config("", "publish = false"))?;
