@@ -288,8 +288,8 @@ backup:
   existingSecret: ""
   # An S3-compatible store for those backups and the admin log: s3://BUCKET/FOLDER or https://HOST/BUCKET/FOLDER.
   store: ""
-  # With that Secret, the servers record their cluster in a ConfigMap in this namespace, which must exist. So they wait for a
-  # restore even if their own namespace was deleted. Choose one that is not deleted with it. Empty: no such ConfigMap.
+  # The servers record their cluster in a ConfigMap in this namespace, which must exist. So they wait for a restore even if
+  # their own namespace was deleted. Choose one that is not deleted with it. Empty: no such ConfigMap.
   recordNamespace: kube-public
   # Older daily backups of the same cluster are deleted, except in the store.
   keep: 14

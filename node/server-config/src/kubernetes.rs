@@ -109,7 +109,7 @@ const REGISTRAR_KEYS: &[Key] = &[
 
 #[rustfmt::skip]
 const CONFIG_MAP_KEYS: &[Key] = &[
-    key("name", TEXT, Required, "`NAMESPACE/NAME` of an existing ConfigMap."),
+    key("name", TEXT, Required, "`NAMESPACE/NAME` of the ConfigMap. If it is missing, the leader creates it, which needs the verb `create` besides `patch`."),
     key("key", TEXT, Absent("`\"bundle.crt\"`"), "Its key for the root certificates, in PEM."),
     KUBECONFIG,
 ];

@@ -1,6 +1,6 @@
 //! Keeps servers in Kubernetes that have lost their volumes from forming a new cluster, whose roots would replace those
 //! that workloads trust. The record of the former cluster is on each ConfigMap with its trust bundle. The first one is
-//! in the servers' namespace, so it may have been deleted together with their volumes.
+//! in the servers' namespace, so it may have been deleted together with their volumes, or emptied by `kubectl replace`.
 
 use std::time::Duration;
 
@@ -17,7 +17,6 @@ pub(super) const TRUST_DOMAIN: &str = "chancery/trust-domain";
 pub(super) const START_ANEW: &str = "chancery/start-anew";
 /// Stands for the ID of a cluster that has published only its bundle.
 const UNKNOWN: &str = "unknown";
-const NOT_FOUND: u16 = 404;
 /// Pause between two looks at the ConfigMap.
 const PAUSE: Duration = Duration::from_secs(2);
 
@@ -80,9 +79,7 @@ async fn fetch(map: &BundleConfigMap) -> Result<Value, Error> {
         .patched(&map.path, &json!({}))
         .await
     {
-        Err(Error::Status {
-            code: NOT_FOUND, ..
-        }) => Ok(Value::Null),
+        Err(error) if error.is_not_found() => Ok(Value::Null),
         object => object,
     }
 }

@@ -10,7 +10,7 @@ use chancery_conditions::catalogue::server::{
     BUNDLE_NOT_PUBLISHED, REPLICAS_NOT_FOLLOWED, VOLUME_NOT_PROTECTED,
 };
 use chancery_issuance::authority::Issuer;
-use chancery_kubernetes::ApiServer;
+use chancery_kubernetes::{ApiServer, Error};
 use chancery_server_config::{BundleConfigMap, StatefulSet};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -110,13 +110,8 @@ async fn publish_bundle(map: BundleConfigMap, state: StateHandle, issuer: Issuer
         if is_due && state.ensure_latest().await.is_ok() {
             let cluster = state.local().cluster().clone();
             let record = json!({CLUSTER_ID: cluster.id, TRUST_DOMAIN: cluster.trust_domain, START_ANEW: null});
-            match api
-                .patch(
-                    &map.path,
-                    &json!({"metadata": {"annotations": record}, "data": {&map.key: pem}}),
-                )
-                .await
-            {
+            let patch = json!({"metadata": {"annotations": record}, "data": {&map.key: pem}});
+            match patch_config_map(&api, &map.path, &patch).await {
                 Ok(()) => {
                     (published, age) = (pem, Stopwatch::start());
                     condition.clear();
@@ -129,6 +124,21 @@ async fn publish_bundle(map: BundleConfigMap, state: StateHandle, issuer: Issuer
             }
         }
         sleep(BUNDLE_INTERVAL).await;
+    }
+}
+
+/// Creates the ConfigMap if it is missing. One that is in no manifest is safe from tools that replace or prune objects.
+async fn patch_config_map(api: &ApiServer, path: &str, patch: &Value) -> Result<(), Error> {
+    match api.patch(path, patch).await {
+        Err(error) if error.is_not_found() => {
+            let name = path.rsplit('/').next();
+            let empty =
+                json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+            // Unlike a POST, an apply can be allowed for a single name.
+            api.apply(path, &empty).await?;
+            api.patch(path, patch).await
+        }
+        result => result,
     }
 }
 

@@ -1,6 +1,7 @@
 """Follows docs/reference/helm-chart.md#a-departments-cluster, with a parent that is another release behind a node port."""
 
 import json
+import re
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -143,6 +144,7 @@ def clusters() -> Iterator[tuple[Release, Path]]:
             yield parent, socket
         run("helm", "uninstall", "chancery", "-n", SHOP.name, "--wait")
         kubectl(f"delete namespace {SHOP.name}")
+        SERVERS.delete_record()
     kubectl(f"wait --for delete --timeout 3m namespace/parent namespace/{SHOP.name}-apps")
     shutil.rmtree(DIR / f"host-{SHOP.name}")
 
@@ -153,20 +155,45 @@ def parent_volumes_lost() -> None:
 
 
 def namespace_deleted() -> None:
-    """The next installation finds the record outside the namespace, and keeps the roots."""
-    values = {"trustDomain": "example.org", "backup": {"existingSecret": "backup"}, "agent": {"enabled": False}, "registrar": {"enabled": False}}
-    record = "-n kube-public get configmap deleted.chancery-bundle -o jsonpath={.data}"
-    with release("deleted") as servers:
-        servers.add_backup_secret()
-        servers.helm(values)
-        published = until("record", lambda: kubectl(record))
+    """Servers without data find the record outside the namespace, also after `kubectl replace`, and keep the roots until a person gives them up."""
+    values = {"trustDomain": "example.org", "dev": True, "agent": {"enabled": False}, "registrar": {"enabled": False}}
+
+    def record() -> str:
+        return kubectl("-n kube-public get configmap deleted.chancery-bundle -o jsonpath={.data}")
+
+    def delete_namespace() -> None:
         kubectl("delete namespace deleted")
         kubectl("create namespace deleted")
         servers.add_volumes(3)
-        servers.add_backup_secret()
-        servers.helm(values, flags="")
-        until("servers that stand by", lambda: "-n kube-public annotate" in failure(lambda: servers.chancery("status -check")))
-        assert kubectl(record) == published
+
+    def start_anew_command() -> str:
+        status = failure(lambda: servers.chancery("status -check"))
+        return "".join(re.findall(r"kubectl (-n kube-public annotate .*?=[\w-]+)", " ".join(status.split()))[:1])
+
+    with release("deleted") as servers:
+        servers.helm(values)
+        first = until("record", record)
+        delete_namespace()
+        refusal = failure(lambda: servers.helm(values))
+        [former] = re.findall(r"recovery.clusterID=(\S+)", refusal)
+        servers.helm(values | {"recovery": {"clusterID": former}}, flags="")
+        assert former in until("servers that stand by", start_anew_command)
+
+        # As Argo CD with Replace=true.
+        manifests = run("helm", "get", "manifest", "chancery", "-n", "deleted")
+        run("kubectl", "replace", "-f", "-", stdin=manifests)
+        servers.helm({"recovery": {"clusterID": ""}}, flags="--force-conflicts")
+        servers.kubectl("delete pod -l app.kubernetes.io/component=server")
+        command = until("servers that stand by", start_anew_command)
+        assert record() == first
+        kubectl(command)
+        servers.members()
+        until("new roots", lambda: record() != first)
+
+        delete_namespace()
+        kubectl(re.findall("`kubectl (.*)`", failure(lambda: servers.helm(values)))[0])
+        servers.helm(values, flags="--wait --force-conflicts")
+        until("record", record)
 
 
 def department() -> None:

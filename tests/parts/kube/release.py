@@ -51,6 +51,10 @@ class Release:
         status = until("healthy cluster", lambda: json.loads(self.chancery("cluster status -check -output json")))
         return {member["id"] for member in status["members"]}
 
+    def delete_record(self) -> None:
+        """Lets another cluster take the place of this one."""
+        kubectl(f"-n kube-public delete configmap {self.namespace}.chancery-bundle --ignore-not-found")
+
     def add_backup_secret(self) -> None:
         """The commands of the installation guide, in a namespace that exists."""
         lines = [line for line in examples("guides/kubernetes.md", "sh")[0].splitlines() if "backup-key" in line]
@@ -73,6 +77,7 @@ def release(namespace: str) -> Iterator[Release]:
     yield servers
     run("helm", "uninstall", "chancery", "-n", namespace, "--wait")
     kubectl(f"delete namespace {namespace} --wait=false")
+    servers.delete_record()
 
 
 def examples(page: str, language: str, heading: str = "") -> list[str]:

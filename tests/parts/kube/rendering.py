@@ -129,7 +129,7 @@ def extra_lists() -> None:
     config = tomllib.loads(text)
     for tables in (config["node_attestors"]["k8s_psat"]["clusters"], config["kubernetes"]["registrars"]):
         assert [table["name"] for table in tables] == ["default", "second"]
-    assert [table["name"] for table in config["kubernetes"]["bundle_config_maps"]] == ["default/chancery-bundle", *(m["name"] for m in maps)]
+    assert [table["name"] for table in config["kubernetes"]["bundle_config_maps"]] == ["default/chancery-bundle", "kube-public/default.chancery-bundle", *(m["name"] for m in maps)]
     assert {"ConfigMap/roots", "Role/default:chancery-server:theirs"} <= found.keys() and "ConfigMap/theirs" not in found
     (DIR / "extra.toml").write_text(text)
     run("env", "POD_NAME=chancery-server-0", "chancery", "k8s", "validate", "-config", DIR / "extra.toml")

@@ -25,6 +25,7 @@ def remove_all() -> None:
         if name in releases:
             run("helm", "uninstall", name, "-n", releases[name], "--wait")
     kubectl("delete namespace istio-system chancery --ignore-not-found")
+    SERVERS.delete_record()
     kubectl("delete configmap -A --field-selector metadata.name=istio-ca-root-cert")
 
 

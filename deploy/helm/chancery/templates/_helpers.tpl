@@ -51,9 +51,9 @@ metadata:
 {{ include "chancery.fullname" . }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{/* NAMESPACE/NAME of the copy of the trust bundle that outlasts the release's namespace; empty if there is none. */}}
+{{/* NAMESPACE/NAME of the copy of the trust bundle that outlasts the release and its namespace; empty if there is none. */}}
 {{- define "chancery.record" -}}
-{{- if and .Values.server.enabled .Values.backup.existingSecret .Values.backup.recordNamespace -}}
+{{- if and .Values.server.enabled .Values.backup.recordNamespace -}}
 {{ .Values.backup.recordNamespace }}/{{ .Release.Namespace }}.{{ include "chancery.fullname" . }}-bundle
 {{- end }}
 {{- end }}

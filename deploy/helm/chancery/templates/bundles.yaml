@@ -4,8 +4,10 @@
 {{- if ne (include "chancery.agentNamespace" .) .Release.Namespace }}
 {{- $maps = dict "name" (printf "%s/%s-bundle" (include "chancery.agentNamespace" .) $name) | append $maps }}
 {{- end }}
-{{- with include "chancery.record" . }}
-{{- $maps = dict "name" . "annotations" (dict "argocd.argoproj.io/sync-options" "Prune=false,Delete=false") | append $maps }}
+{{- /* The leader creates the record itself, so that no sync can empty, prune or delete it. */}}
+{{- $record := include "chancery.record" . }}
+{{- with $record }}
+{{- $maps = dict "name" . "create" false | append $maps }}
 {{- end }}
 # The leader writes the trust bundle into these ConfigMaps.
 apiVersion: v1
@@ -19,14 +21,14 @@ kind: ConfigMap
 ---
 apiVersion: v1
 kind: ConfigMap
-{{ include "chancery.metadataWith" (list $server (merge (pick . "annotations") $map)) }}
+{{ include "chancery.metadataWith" (list $server $map) }}
 {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 {{ include "chancery.metadataWith" (list $server $role) }}
 rules:
-  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ quote $map.name }}], verbs: [patch]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ quote $map.name }}], verbs: [{{ if eq .name $record }}create, {{ end }}patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -7,9 +7,19 @@
 {{- if le (mul 2 $values.replicas) (int64 $running) }}
 {{- fail "server.replicas: the remaining servers would be no majority; scale down by two at a time" }}
 {{- end }}
-{{- /* Only a real installation can tell. After `helm template`, servers without data wait for the same values. */}}
-{{- if and .Release.IsInstall (not $set) (not .Values.dev) (not .Values.backup.existingSecret) (lookup "v1" "Namespace" "" "kube-system") }}
-{{- if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (include "chancery.claims" . | fromJsonArray | first)) }}
+{{- /* Only a real installation can tell. After `helm template`, servers without data stand by for the same reasons. */}}
+{{- if and .Release.IsInstall (not $set) (lookup "v1" "Namespace" "" "kube-system") }}
+{{- $hasVolume := false }}
+{{- range include "chancery.claims" . | fromJsonArray }}
+{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace . }}{{ $hasVolume = true }}{{ end }}
+{{- end }}
+{{- with and (not $hasVolume) (not (.Values.recovery).clusterID) (include "chancery.record" .) }}
+{{- $record := . }}
+{{- with lookup "v1" "ConfigMap" (dir .) (base .) | dig "metadata" "annotations" "chancery/cluster-id" "" }}
+{{- fail (printf "this release had the cluster %s, whose volumes are gone, and workloads may still trust its roots. To restore it, install with recovery.clusterID=%s and follow docs/runbooks/recovery-on-kubernetes.md. To start anew with new roots, first run `kubectl -n %s delete configmap %s`" . . (dir $record) (base $record)) }}
+{{- end }}
+{{- end }}
+{{- if not (or $hasVolume .Values.dev .Values.backup.existingSecret) }}
 {{- fail "a new cluster needs backup.existingSecret, so that it can be restored; see docs/guides/kubernetes.md. For a test, set dev=true" }}
 {{- end }}
 {{- end }}
