@@ -7,17 +7,17 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use chancery_base::environment;
-use chancery_base::machine_id::machine_id;
 use chancery_base::secrets::service_account_token;
 use chancery_client::attest::x509pop::Holder;
 use chancery_client::proxy::Proxy;
-use chancery_client::state::{Kept, Store, is_of_other_machine};
+use chancery_client::state::{Kept, Store};
 use chancery_conditions::catalogue::agent::WORKLOAD_ATTESTOR_FAILING;
 use chancery_kubernetes::ApiServer;
 use chancery_plugin::Kind;
 use rustix::fs::{Access, access};
 
 use crate::attest;
+use crate::clones;
 use crate::config::{BuiltIn, Config, ConfigError};
 use crate::folders;
 use crate::svid_store::VaultStore;
@@ -77,7 +77,7 @@ pub(crate) fn unused_attestor(path: &Path, config: &Config) -> Option<String> {
     let used = id.split_once("/spire/agent/")?.1.split('/').next()?;
     let is_kept = !state.reattestable
         && !state.svid.has_expired(environment::now())
-        && !is_of_other_machine(&config.data_dir, machine_id().as_deref());
+        && clones::id_if_clone(&config.data_dir).is_none();
     // A template or a plugin may give an agent any path.
     (is_kept && used != configured && ATTESTORS.contains(&used)).then(|| {
         format!(

@@ -13,6 +13,7 @@
 //! | `refusals` | distinguishes a server's refusal from an outage |
 //! | `acceptance` | checks each new SVID, and asks another node if it is unusable |
 //! | `clock` | detects steps of the host's clock |
+//! | `clones` | detects that the state was copied from another machine |
 //! | `earlier_roots` | keeps roots that a restored cluster may have lost |
 //! | `entry` | registration entries |
 //! | `manager` | follows the registry, renews SVIDs and publishes snapshots |
@@ -49,6 +50,7 @@ mod cache_exposure;
 mod checks;
 pub mod cli;
 mod clock;
+mod clones;
 mod conditions;
 mod config;
 mod diagnostics;

@@ -93,6 +93,8 @@ boot_hosts() {
         dir="$HOSTS_DIR/$name" space="$HOSTS_BRIDGE-$name"
         mkdir -p "$dir"/{changes,work,root}
         mount -t overlay "$space" -o "lowerdir=$root,upperdir=$dir/changes,workdir=$dir/work" "$dir/root"
+        # Otherwise systemd copies this ID to /etc/machine-id, and all hosts have the same one.
+        rm -f "$dir/root/var/lib/dbus/machine-id"
         printf '%s' "$HOSTS_FILE" >"$dir/root/etc/hosts"
         printf '%s.example.org\n' "$name" >"$dir/root/etc/hostname"
         # The network is configured from outside. Debian 11 would wait two minutes for it.

@@ -27,7 +27,7 @@ use chancery_client::credentials::{KeyAndCsr, Svid};
 use chancery_client::locks::is_host_locked;
 use chancery_client::missed_roots;
 use chancery_client::servers::{Servers, is_temporary, is_unreachable};
-use chancery_client::state::{Kept, Keys, MACHINE_NAME, State, Store, is_of_other_machine};
+use chancery_client::state::{Kept, Keys, MACHINE_NAME, State, Store};
 use chancery_client::tls::Trust;
 use chancery_client::used::Used;
 use chancery_conditions::catalogue::agent::HOST_LOCKED;
@@ -39,6 +39,7 @@ pub(crate) use built_in::check_built_in;
 pub(crate) use source::{check_bundle, new_trust_bundle, note_configured_bundle};
 pub(crate) use unknown_servers::{Action as UnknownServersAction, UnknownServers};
 
+use crate::clones;
 use crate::config::{BuiltIn, Config};
 use crate::plugins::AgentPlugins;
 
@@ -185,10 +186,10 @@ pub(crate) async fn load_or_attest(
     context: AttestContext<'_>,
     can_serve: impl Fn(&State) -> bool,
 ) -> Result<(State, Standing), AttestError> {
-    let machine = machine_id();
-    let is_clone = is_of_other_machine(&context.config.data_dir, machine.as_deref());
+    let data_dir = &context.config.data_dir;
+    let is_clone = clones::id_if_clone(data_dir).is_some();
     let loaded = load_or_attest_as(context, is_clone, can_serve).await?;
-    if let Some(Err(error)) = machine.map(|id| context.store.save_machine(&id)) {
+    if let Err(error) = clones::record_machine(context.store, data_dir) {
         tracing::warn!(%error, "cannot record the machine ID; the next start tries again");
     }
     Ok(loaded)

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use chancery_api::chancery::invite::v1::RedeemResponse;
-use chancery_base::machine_id::machine_id;
 use chancery_base::printable;
 use chancery_base::secret_file::SecretFile;
 use chancery_client::state::{self, Kept, State};
@@ -18,6 +17,7 @@ use clap::Args;
 use toml::{Spanned, Value};
 
 use self::attestor::AttestorFlags;
+use crate::clones;
 use crate::config::{Bootstrap, BundleFormat, Config, Overrides};
 use crate::earlier_roots::has_root_of;
 
@@ -66,7 +66,7 @@ impl Join {
             .as_ref()
             .map_or_else(|| machine.data_dir(), |old| old.data_dir.clone());
         // The state of a clone is another host's.
-        let clone_id = machine_id().filter(|id| state::is_of_other_machine(&data_dir, Some(id)));
+        let clone_id = clones::id_if_clone(&data_dir);
         let state = stored_state(&data_dir).filter(|_| clone_id.is_none());
         let agent_id = state.as_ref().map(|state| state.svid.id.as_str());
         let joiner = Joiner::new(line.clone(), &machine).on_host(agent_id, clone_id.as_deref());
