@@ -190,6 +190,13 @@ impl LocalGate {
                 .refused()
                 .note_replaced(&self.state.local(), id.path());
         }
+        if let (Err(denial), Some(id)) = (&result, caller.id())
+            && denial.reason() == Some(Reason::AgentNotAttested)
+        {
+            self.contacts
+                .refused()
+                .note_unknown(&self.state.local(), id.path());
+        }
         result.map_err(|denial| status_of(denial, caller, &self.state))
     }
 }

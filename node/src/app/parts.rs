@@ -111,6 +111,9 @@ impl Parts {
             diagnostics(&process),
             move || reported_connections.report(),
         );
+        if let Some(restore) = crate::backup::ReplayReport::load(&config.data_dir) {
+            reports.contacts().refused().set_lost(restore.lost_hosts);
+        }
         Self {
             manual_rotation: ManualRotation::new(
                 state.clone(),

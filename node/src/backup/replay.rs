@@ -1,6 +1,6 @@
 //! Finds the audit logs that a restore replays, and reports what it has applied and what it has undone.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -69,6 +69,8 @@ pub struct ReplayReport {
     leaves_no_root: bool,
     untried_keys: Option<String>,
     lost: Vec<String>,
+    /// The SPIFFE ID of each lost host's name, by that of its agent.
+    pub(crate) lost_hosts: BTreeMap<String, String>,
     departments_to_reconnect: Vec<String>,
     undone_on_request: Vec<String>,
     /// The IDs that the cluster had before, the oldest first.
@@ -254,6 +256,7 @@ impl Replay {
             untried_keys: self.untried_keys.clone(),
             past_cluster_ids: self.past_cluster_ids.clone(),
             lost: undone::lost(&changes),
+            lost_hosts: undone::lost_hosts(&changes),
             departments_to_reconnect: begun
                 .departments_without_servers
                 .iter()

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_audit::replay::{ChangeEvent, LaterChange};
+use chancery_audit_log::redact;
 use chancery_explain::shell_word;
 use chancery_raft_store::Actor;
 use chancery_raft_store::apply::{Withdrawal, WithdrawalResult};
@@ -66,13 +67,7 @@ pub(super) fn lost(changes: &[Replayed<'_>]) -> Vec<String> {
         let text = |field: &str| shell_word(event.after[field].as_str().unwrap_or_default());
         let name = shell_word(&event.name);
         let line = match event.object.as_str() {
-            "entry"
-                if event.after["selectors"][0]
-                    .as_str()
-                    .is_some_and(|one| one.starts_with("spiffe_id:")) =>
-            {
-                format!("host name {}", text("spiffe_id"))
-            }
+            "entry" if is_host_name(&event.after) => format!("host name {}", text("spiffe_id")),
             "entry" => format!(
                 "entry {name} for {} below {}",
                 text("spiffe_id"),
@@ -91,6 +86,42 @@ pub(super) fn lost(changes: &[Replayed<'_>]) -> Vec<String> {
         lost.push(format!("{line}{note}"));
     }
     lost
+}
+
+/// The hosts that joined after the backup and cannot attest again: the SPIFFE ID of each one's name, by that of its
+/// agent. A host without a name has its agent's ID.
+pub(super) fn lost_hosts(changes: &[Replayed<'_>]) -> BTreeMap<String, String> {
+    let existing: Vec<_> = histories(changes)
+        .into_iter()
+        .filter(|(_, is_verified, history)| *is_verified && !history.last.after.is_null())
+        .map(|(_, _, history)| history)
+        .collect();
+    let names: BTreeMap<&str, &str> = existing
+        .iter()
+        .filter(|history| history.last.object == "entry" && is_host_name(&history.last.after))
+        .filter_map(|history| {
+            let text = |field: &str| history.last.after[field].as_str();
+            text("parent_id").zip(text("spiffe_id"))
+        })
+        .collect();
+    existing
+        .iter()
+        .filter(|history| history.last.object == "agent" && history.restored.is_null())
+        .map(|history| &history.last)
+        .filter(|agent| agent.after["banned"] != true && agent.after["can_reattest"] != true)
+        // The servers of departments have their own report.
+        .filter(|agent| agent.after["return_within"].is_null())
+        .map(|agent| {
+            let name = names.get(redact::text(&agent.name).as_str()).copied();
+            (agent.name.clone(), name.unwrap_or(&agent.name).to_owned())
+        })
+        .collect()
+}
+
+fn is_host_name(entry: &Value) -> bool {
+    entry["selectors"][0]
+        .as_str()
+        .is_some_and(|one| one.starts_with("spiffe_id:"))
 }
 
 /// The changes that the operator wanted undone.

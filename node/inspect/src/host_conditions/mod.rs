@@ -5,6 +5,7 @@
 //! as refused, silent or vanished.
 
 mod copies;
+mod lost;
 mod refused;
 mod shared_names;
 pub(crate) mod silent;

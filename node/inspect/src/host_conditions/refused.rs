@@ -14,6 +14,7 @@ use chancery_raft_store::command::ReturnProof;
 use chancery_raft_store::model::Agent;
 use chancery_raft_store::{Directory, Refusal};
 
+use super::lost::LostHosts;
 use super::{Latest, PRESENT_WITHIN, ROUND, STOP_TAKES, names};
 use crate::host_names::alias_of;
 
@@ -22,7 +23,7 @@ const HOSTS_MAX: usize = 1_024;
 /// Most entries that are searched for hosts of the same name.
 const NAMESAKES_MAX: usize = 64;
 /// Seconds for which a refusal is reported. A refused agent may exit and never call again.
-const KEPT: u64 = 24 * 3_600;
+pub(super) const KEPT: u64 = 24 * 3_600;
 /// Seconds for which the stream of a host that lost power can still seem open.
 const STREAM_LINGERS: u64 = 90;
 
@@ -32,6 +33,7 @@ pub struct RefusedHosts {
     clock: Arc<dyn Clock>,
     /// By the sequence of the agent.
     hosts: Arc<Mutex<BTreeMap<u64, Refused>>>,
+    lost: Arc<Mutex<LostHosts>>,
 }
 
 struct Refused {
@@ -58,7 +60,18 @@ impl RefusedHosts {
         Self {
             clock,
             hosts: Arc::default(),
+            lost: Arc::default(),
         }
+    }
+
+    /// Sets the hosts that a restore has lost: the SPIFFE ID of each one's name, by that of its agent.
+    pub fn set_lost(&self, names: BTreeMap<String, String>) {
+        *lock(&self.lost) = LostHosts::new(names);
+    }
+
+    /// Notes a call of an agent that the state does not have.
+    pub fn note_unknown(&self, directory: &Directory, path: &str) {
+        lock(&self.lost).note(directory, path, self.clock.boottime().as_secs());
     }
 
     /// Notes a call with an SVID that this cluster signed for the agent, and has replaced since.
@@ -74,6 +87,10 @@ impl RefusedHosts {
         proof: &ReturnProof,
         refusal: Refusal,
     ) {
+        if directory.agent(path).is_none() {
+            self.note_unknown(directory, path);
+            return;
+        }
         let reason = match refusal {
             // Anybody can present a certificate that this cluster did not sign.
             Refusal::ReturnKeyUnknown if proof.signed_at.is_some() => Reason::Replaced,
@@ -134,9 +151,11 @@ impl RefusedHosts {
             }
             stays
         });
+        let lost = lock(&self.lost).update(directory, now);
         by_reason
             .into_iter()
             .map(|(reason, hosts)| reason.describe(&names(directory, &hosts)))
+            .chain(lost)
             .collect()
     }
 }
