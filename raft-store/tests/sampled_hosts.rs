@@ -101,6 +101,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
     let agent = Agent {
         machine: vec![1],
         lasting_key: vec![2],
+        is_lasting_key_newer: true,
         member,
         pending: vec![PendingSvid {
             has_called: true,

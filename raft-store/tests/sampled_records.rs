@@ -254,6 +254,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         earlier_addresses: Vec::new(),
         machine_fingerprint: Vec::new(),
         lasting_key: Vec::new(),
+        is_lasting_key_newer: false,
         presence: 0,
         address: String::new(),
         machine: Vec::new(),

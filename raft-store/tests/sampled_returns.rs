@@ -35,6 +35,7 @@ pub(crate) fn commands() -> Vec<Command> {
                 expires_at: 4,
                 default_return_within: 5,
                 lasting_key: Vec::new(),
+                former_key: Vec::new(),
             },
         }),
         Command::AllowReturns(AllowReturns {}),

@@ -1,5 +1,7 @@
 //! Keys and X.509-SVIDs.
 
+use aws_lc_rs::encoding::AsDer as _;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
 use chancery_identity::x509_svid::issuer_id;
 use zeroize::Zeroizing;
 
@@ -89,6 +91,32 @@ pub fn csr(key: &impl rcgen::SigningKey) -> Result<Vec<u8>, rcgen::Error> {
     let mut params = rcgen::CertificateParams::new(Vec::new())?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     Ok(params.serialize_request(key)?.der().to_vec())
+}
+
+/// A P-256 key that answers challenges.
+pub(crate) struct ChallengeKey {
+    pub(crate) pair: EcdsaKeyPair,
+    /// SubjectPublicKeyInfo, DER.
+    pub(crate) public: Vec<u8>,
+}
+
+impl ChallengeKey {
+    pub(crate) fn parse(pkcs8: &[u8]) -> Option<Self> {
+        Self::of(EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, pkcs8).ok()?)
+    }
+
+    pub(crate) fn of(pair: EcdsaKeyPair) -> Option<Self> {
+        let public = pair.public_key().as_der().ok()?.as_ref().to_vec();
+        Some(Self { pair, public })
+    }
+
+    pub(crate) fn sign(&self, message: &[u8]) -> Result<Vec<u8>, aws_lc_rs::error::Unspecified> {
+        Ok(self
+            .pair
+            .sign(&chancery_base::environment::generator(), message)?
+            .as_ref()
+            .to_vec())
+    }
 }
 
 /// An X.509-SVID with its key.

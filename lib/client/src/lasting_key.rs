@@ -4,57 +4,28 @@
 //! rotation cannot end. At all other times the cluster refuses it.
 
 use aws_lc_rs::digest::{SHA256, digest};
-use aws_lc_rs::encoding::AsDer as _;
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
 use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
 use chancery_api::chancery::returns::v1::{GetWindowRequest, RegisterLastingKeyRequest};
 use tonic::Status;
 
-use crate::credentials;
+use crate::credentials::{self, ChallengeKey};
+use crate::former_keys::FormerKeys;
 use crate::servers::{self, Servers};
 use crate::state::Store;
 
-/// A P-256 key.
+/// The lasting key, and the keys of earlier SVIDs that must accompany it.
 pub struct LastingKey {
-    pair: EcdsaKeyPair,
-    /// SubjectPublicKeyInfo, DER.
-    pub(crate) public: Vec<u8>,
+    pub(crate) key: ChallengeKey,
+    pub(crate) former: FormerKeys,
 }
 
 impl LastingKey {
     /// The stored key; `None` if there is none that can be used.
     pub fn load(store: &Store) -> Option<Self> {
-        Self::parse(&store.lasting_key()?)
-    }
-
-    fn parse(pkcs8: &[u8]) -> Option<Self> {
-        let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, pkcs8).ok()?;
-        let public = pair.public_key().as_der().ok()?.as_ref().to_vec();
-        Some(Self { pair, public })
-    }
-
-    pub(crate) fn sign(&self, message: &[u8]) -> Result<Vec<u8>, aws_lc_rs::error::Unspecified> {
-        Ok(self
-            .pair
-            .sign(&chancery_base::environment::generator(), message)?
-            .as_ref()
-            .to_vec())
-    }
-
-    /// Reuses the stored key for the same agent, whose earlier registration may have succeeded unnoticed.
-    fn create(store: &Store, agent_id: &str) -> Result<Self, String> {
-        if let Some(key) = store
-            .is_lasting_key_of(agent_id)
-            .then(|| Self::load(store))
-            .flatten()
-        {
-            return Ok(key);
-        }
-        let new = credentials::generate().map_err(|error| error.to_string())?;
-        store
-            .save_lasting_key(agent_id, &new.key)
-            .map_err(|error| error.to_string())?;
-        Self::parse(&new.key).ok_or_else(|| "the new key cannot be used".to_owned())
+        Some(Self {
+            key: ChallengeKey::parse(&store.lasting_key()?)?,
+            former: FormerKeys::load(store.dir()),
+        })
     }
 }
 
@@ -76,8 +47,7 @@ pub async fn read_window(
     let window = window.await?.into_inner();
     if let Some(store) = store.filter(|_| window.wants_lasting_key) {
         let (store, agent_id) = (store.clone(), agent_id.to_owned());
-        let created =
-            tokio::task::spawn_blocking(move || LastingKey::create(&store, &agent_id)).await;
+        let created = tokio::task::spawn_blocking(move || create(&store, &agent_id)).await;
         match created.map_err(|error| error.to_string()).flatten() {
             Ok(key) => register(servers, &key).await?,
             Err(error) => tracing::warn!(
@@ -89,7 +59,21 @@ pub async fn read_window(
     Ok(window.seconds)
 }
 
-async fn register(servers: &Servers, key: &LastingKey) -> Result<(), Status> {
+/// Reuses the stored key for the same agent, whose earlier registration may have succeeded unnoticed.
+fn create(store: &Store, agent_id: &str) -> Result<ChallengeKey, String> {
+    if store.is_lasting_key_of(agent_id)
+        && let Some(stored) = LastingKey::load(store)
+    {
+        return Ok(stored.key);
+    }
+    let new = credentials::generate().map_err(|error| error.to_string())?;
+    store
+        .save_lasting_key(agent_id, &new.key)
+        .map_err(|error| error.to_string())?;
+    ChallengeKey::parse(&new.key).ok_or_else(|| "the new key cannot be used".to_owned())
+}
+
+async fn register(servers: &Servers, key: &ChallengeKey) -> Result<(), Status> {
     let request = RegisterLastingKeyRequest {
         key_sha256: digest(&SHA256, &key.public).as_ref().to_vec(),
     };

@@ -26,6 +26,7 @@
 pub mod attest;
 pub mod bundle_change;
 pub mod credentials;
+mod former_keys;
 pub mod lasting_key;
 pub mod locks;
 #[doc(hidden)]

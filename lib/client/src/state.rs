@@ -5,8 +5,8 @@
 //! so that a crash leaves either the old or the new state.
 //!
 //! More files can exist: a state that the cluster has refused, the key of an attestation with a join token
-//! that has not finished, the lasting key, the cluster's ID, the addresses of its stolen servers, and the ID of
-//! the machine.
+//! that has not finished, the lasting key, the keys of earlier SVIDs, the cluster's ID, the addresses of its stolen
+//! servers, and the ID of the machine.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::credentials::Svid;
+use crate::former_keys;
 use crate::servers::cluster::KnownCluster;
 
 /// Name of the file in its folder.
@@ -231,8 +232,29 @@ impl Store {
             key_manager: key.is_empty() && !chain.is_empty(),
         };
         let json = Zeroizing::new(serde_json::to_vec_pretty(&file).map_err(|e| self.failed(e))?);
+        self.keep_replaced_key(&state.svid)?;
         self.replace(&json).map_err(|e| self.failed(e))?;
         self.beside(REFUSED_NAME).forget()
+    }
+
+    /// Adds the stored key to the former keys before `next` replaces it, so that no crash loses it.
+    fn keep_replaced_key(&self, next: &Svid) -> Result<(), StateError> {
+        if !self.is_lasting_key_of(&next.id) {
+            return Ok(());
+        }
+        for stored in [self.load(), self.load_refused()] {
+            if let Ok(Kept::Agent(stored)) = stored
+                && stored.svid.key != next.key
+            {
+                former_keys::append(self.dir(), &stored.svid.key)
+                    .map_err(|e| self.beside(former_keys::NAME).failed(e))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
     }
 
     fn replace(&self, bytes: &[u8]) -> io::Result<()> {
@@ -317,7 +339,10 @@ impl Store {
             .is_some_and(|bytes| bytes.starts_with(owner.as_ref()))
     }
 
+    /// Deletes the former keys, which count only with the lasting key that this one replaces.
     pub(crate) fn save_lasting_key(&self, agent_id: &str, key: &[u8]) -> Result<(), StateError> {
+        self.beside(former_keys::NAME).forget()?;
+        self.beside(former_keys::FULL_NAME).forget()?;
         let bytes = Zeroizing::new([digest(&SHA256, agent_id.as_bytes()).as_ref(), key].concat());
         self.write_beside(LASTING_KEY_NAME, &bytes)
     }

@@ -194,6 +194,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
             .unwrap_or_default(),
         machine: name.map(|claim| claim.machine).unwrap_or_default(),
         lasting_key: Vec::new(),
+        is_lasting_key_newer: false,
         presence,
         address: command.address.clone(),
         earlier_addresses,
@@ -363,6 +364,7 @@ pub(super) fn make_current(txn: &mut Txn<'_>, mut agent: Agent, index: usize) {
     agent.serial = current.serial;
     agent.expires_at = current.expires_at;
     agent.return_key = current.return_key;
+    agent.is_lasting_key_newer = false;
     agent.pending = newer;
     txn.put_agent(&agent);
 }

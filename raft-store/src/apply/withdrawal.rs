@@ -208,6 +208,7 @@ impl Withdrawal {
                     && agent.lasting_key.is_empty()
                 {
                     agent.lasting_key = key_sha256.to_vec();
+                    agent.is_lasting_key_newer = true;
                     txn.put_agent(&agent);
                 }
             }

@@ -35,6 +35,9 @@ pub struct ReturnProof {
     /// SHA-256 of the agent's lasting key, if that has answered a challenge too.
     #[prost(bytes = "vec", tag = "5")]
     pub lasting_key: Vec<u8>,
+    /// With `lasting_key`: SHA-256 of the key of an earlier SVID, if that has answered a challenge too.
+    #[prost(bytes = "vec", tag = "6")]
+    pub former_key: Vec<u8>,
 }
 
 /// See [`super::Command::AllowReturns`].

@@ -122,6 +122,10 @@ pub struct Agent {
     /// any user of the host can compute it.
     #[prost(bytes = "vec", tag = "24")]
     pub machine_fingerprint: Vec<u8>,
+    /// A restore has taken `lasting_key` from the audit log, and the agent has not used a new SVID since. No copy of its
+    /// disk has that key and is older than this record.
+    #[prost(bool, tag = "25")]
+    pub is_lasting_key_newer: bool,
 }
 
 /// What the servers last recorded about a host's agent. It is only for reports.

@@ -128,9 +128,25 @@ impl Agent {
         }
     }
 
-    /// Whether the proof has its lasting key.
-    pub fn has_lasting_key(&self, proof: &ReturnProof) -> bool {
-        !self.lasting_key.is_empty() && self.lasting_key == proof.lasting_key
+    /// SHA-256 of the keys of which one must accompany its lasting key. Empty unless the state was restored.
+    pub fn former_keys_to_prove(&self) -> Vec<&[u8]> {
+        let is_restored = self.pending.iter().any(|svid| svid.unrecorded().is_some());
+        self.return_keys()
+            .map(|(key, _)| key)
+            .filter(|key| is_restored && key.len() == 32)
+            .collect()
+    }
+
+    /// Whether the proof has its lasting key, from a disk that is at least as new as this record.
+    fn accepts_lasting_key(&self, proof: &ReturnProof) -> bool {
+        // Only older versions recorded no key, so the lasting key was created while the recorded SVID was in use.
+        let is_newer = self.is_lasting_key_newer || self.return_key.is_empty();
+        !self.lasting_key.is_empty()
+            && self.lasting_key == proof.lasting_key
+            && (is_newer
+                || self
+                    .former_keys_to_prove()
+                    .contains(&proof.former_key.as_slice()))
     }
 
     /// The lasting key counts only while a restore has left the agent's present key unknown. Nothing proves the
@@ -142,7 +158,7 @@ impl Agent {
             .iter()
             .filter(|svid| !svid.has_called)
             .filter_map(PendingSvid::unrecorded)
-            .filter(|_| self.has_lasting_key(proof))
+            .filter(|_| self.accepts_lasting_key(proof))
             .map(|signed| match *signed.start() <= open_until {
                 true => proof.expires_at.min(*signed.end()),
                 false => self.expires_at,

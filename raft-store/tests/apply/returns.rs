@@ -44,6 +44,7 @@ fn with(key: u8, window: u32) -> Command {
             expires_at: NOW,
             default_return_within: window,
             lasting_key: Vec::new(),
+            former_key: Vec::new(),
         },
     })
 }

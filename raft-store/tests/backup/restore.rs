@@ -307,6 +307,64 @@ async fn restored_agent_keeps_the_end_of_its_return_window() {
 }
 
 #[tokio::test]
+async fn restored_agent_returns_by_lasting_key_only_with_a_recorded_key_unless_it_is_newer() {
+    use chancery_raft_store::apply::Withdrawal;
+    use chancery_raft_store::command::ReturnProof;
+
+    const PATH: &str = "/spire/agent/join_token/t";
+    let bytes = filled().await.backup();
+    // The keys: none, an older one, the current one, a pending one, and the placeholder of a restore.
+    let former_keys = [vec![], vec![9; 32], vec![1; 32], vec![2; 32], vec![0]];
+    for (lasting_key, return_key, expected) in [
+        (vec![7; 32], vec![1; 32], [false, false, true, true, false]),
+        // From the audit log.
+        (vec![], vec![1; 32], [true; 5]),
+        // An older version issued the current SVID.
+        (vec![7; 32], vec![], [true; 5]),
+    ] {
+        let mut agent = model::Agent {
+            path: PATH.into(),
+            serial: "1".into(),
+            expires_at: 6,
+            sequence: 3,
+            return_key,
+            lasting_key,
+            pending: vec![model::PendingSvid {
+                serial: "2".into(),
+                return_key: vec![2; 32],
+                ..Default::default()
+            }],
+            ..model::Agent::default()
+        };
+        for restores in 1..=2 {
+            let backup = changed(&bytes, |_, rows| {
+                drop(rows.insert(Table::Agents.key(PATH.as_bytes()), agent.encode_to_vec()));
+            });
+            let mut beginning = beginning(EpochEnd::Restored);
+            beginning.withdrawals = vec![Withdrawal::RegisterLastingKey {
+                path: PATH.into(),
+                key_sha256: [7; 32],
+            }];
+            let (node, _) = restored_with(&backup, &beginning);
+            agent = model::Agent::clone(node.registry.read().agent(PATH).unwrap());
+            let is_accepted = former_keys.clone().map(|former_key| {
+                let proof = ReturnProof {
+                    key_sha256: vec![8; 32],
+                    lasting_key: vec![7; 32],
+                    former_key,
+                    default_return_within: 100,
+                    ..Default::default()
+                };
+                agent
+                    .check_return(&proof, &Cluster::default(), None, 6)
+                    .is_ok()
+            });
+            assert_eq!(is_accepted, expected, "after {restores} restores");
+        }
+    }
+}
+
+#[tokio::test]
 async fn restored_authority_has_unknown_holders_until_svids_expire() {
     let bytes = filled().await.backup();
     // How long after the restore unknown holders may have SVIDs of an authority.

@@ -396,6 +396,7 @@ pub fn bundle(data: &[u8]) {
 pub fn pem(data: &[u8]) {
     let _ = (pem_file::certificates(data), pem_file::private_key(data));
     let _ = chancery_client::attest::last_svid::lasting_key_in(data);
+    let _ = chancery_client::attest::last_svid::former_key_in(data);
     let chain: Vec<_> = pem_file::certificates(data)
         .into_iter()
         .flatten()

@@ -58,7 +58,7 @@ old_copies() {
     host 1 db ''
     stop db
     copy_disk db early
-    copy_disk db late
+    for name in late first_back; do copy_disk db "$name"; done
     run_agent db
     for _ in 1 2 3; do half_an_hour db; done
     run_agent early
@@ -68,12 +68,18 @@ old_copies() {
     back_up
     for _ in 1 2; do half_an_hour db; done
     count=$(renewals db)
+    stop db
     restore
+    at 1 rotate -compromised -force -wait 1s
     at 1 agent allow-returns
+    run_agent first_back
+    eventually prints host_key_copied at 1 cluster status
+    is_refused first_back
+    stop first_back
+    run_agent db
     eventually has_renewed db "$count"
     run_agent late
     is_refused late
-    eventually prints host_key_copied at 1 cluster status
     eventually verifies_now db
 }
 
@@ -122,6 +128,10 @@ is_below() { # a host, a file with one root
         openssl verify -CAfile "$2" -untrusted "$1/svid.0.pem" "$1/svid.0.pem"
 }
 
+has_archived_keys() {
+    [ "$(chancery audit search -dir archive -log admin -limit 0 -output json | grep -oE '"lasting_key": ?"[0-9a-f]+"' | sort -u | wc -l)" = "$1" ]
+}
+
 has_ended() { ! kill -0 "${PID[$1]}"; }
 
 # As after an upgrade, the host registers its key only after the backup.
@@ -143,12 +153,13 @@ key_after_the_backup() {
     at 1 bundle show >old.pem
     back_up
 
+    host 1 newer ''
     rmdir "$key"
     old=$(at 1 localauthority x509 show | awk '/Authority ID/ && !seen++ { print $3 }')
     new=$(at 1 localauthority x509 prepare | awk '/Authority ID/ && !seen++ { print $3 }')
     eventually at 1 localauthority x509 activate -authorityID "$new"
     at 1 localauthority x509 taint -authorityID "$old"
-    eventually prints lasting_key chancery audit search -dir archive -log admin -limit 0 -output json
+    eventually has_archived_keys 2
 
     stop 1
     rm -r 1
@@ -158,6 +169,15 @@ key_after_the_backup() {
     at 1 agent allow-returns
     eventually is_below web old.pem
     eventually is_signed_for web
+
+    # Only the audit log has this host.
+    stop newer
+    run_agent newer
+    eventually prints 'joined after the backup.*: newer' at 1 cluster status -output json
+    stop newer
+    at 1 invite host newer | chancery-agent join -dir newer
+    run_agent newer
+    eventually lacks 'joined after the backup' at 1 cluster status -output json
 
     for name in archive export; do
         eventually has_ended "$name"

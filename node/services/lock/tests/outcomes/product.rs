@@ -498,7 +498,14 @@ fn as_agent(cluster: &mut Cluster, held: &Credential) -> Vec<Result<Credential, 
     };
     if !is_accepted(cluster, held) {
         let is_lasting = held.kind == Kind::LastingKey;
+        // The holder of a lasting key may have had every key of its host.
+        let former_key = cluster
+            .directory
+            .agent(&held.name)
+            .and_then(|agent| agent.former_keys_to_prove().first().map(|key| key.to_vec()))
+            .filter(|_| is_lasting);
         let proof = ReturnProof {
+            former_key: former_key.unwrap_or_default(),
             key_sha256: held.digest(),
             signed_at: (!is_lasting && is_trusted(cluster, &held.signer)).then_some(held.issued_at),
             expires_at: held.expires_at,

@@ -557,6 +557,7 @@ fn verify_used_token(
         key_sha256,
         signed_at: None,
         lasting_key: Vec::new(),
+        former_key: Vec::new(),
         expires_at: agent.expires_at,
         default_return_within: service.return_within,
     };

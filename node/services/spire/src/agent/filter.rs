@@ -146,6 +146,7 @@ mod tests {
             earlier_addresses: Vec::new(),
             machine_fingerprint: Vec::new(),
             lasting_key: Vec::new(),
+            is_lasting_key_newer: false,
             presence: 0,
             address: String::new(),
             machine: Vec::new(),

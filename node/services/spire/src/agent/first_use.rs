@@ -66,6 +66,7 @@ pub(super) async fn repeat(
         key_sha256: agent.return_key.clone(),
         signed_at: None,
         lasting_key: Vec::new(),
+        former_key: Vec::new(),
         expires_at: agent.expires_at,
         default_return_within: service.return_within,
     };

@@ -17,7 +17,7 @@ use chancery_identity::pem;
 use chancery_identity::x509_svid::{Purpose, read_svid, verify_chain};
 use chancery_issuance::issue::BACKDATE_SECONDS;
 use chancery_raft_store::command::ReturnProof;
-use chancery_raft_store::model::{AuthorityKind, AuthorityStatus};
+use chancery_raft_store::model::{Agent, AuthorityKind, AuthorityStatus};
 use chancery_raft_store::{Actor, Refusal};
 use tonic::Status;
 
@@ -57,18 +57,21 @@ pub(super) async fn verify(
     let lasting_key = verify_lasting_key(payload, csr, caller).await?;
     let signed_at = svid.not_before.saturating_add(BACKDATE_SECONDS);
     service.state.ensure_latest().await?;
-    let is_on_record = service
+    let agent = service
         .state
         .local()
         .agent(svid.id.path())
-        .is_some_and(|agent| agent.lasting_key == lasting_key);
+        .filter(|agent| !lasting_key.is_empty() && agent.lasting_key == lasting_key)
+        .cloned();
+    let key_sha256 = sha256(&svid.public_key);
+    let former_key = match agent.as_ref().filter(|agent| !agent.has_key(&key_sha256)) {
+        Some(agent) => verify_former_key(agent, csr, caller).await?,
+        None => Vec::new(),
+    };
     let proof = ReturnProof {
-        lasting_key: if is_on_record {
-            lasting_key
-        } else {
-            Vec::new()
-        },
-        key_sha256: sha256(&svid.public_key),
+        lasting_key: agent.map_or_else(Vec::new, |_| lasting_key),
+        former_key,
+        key_sha256,
         signed_at: is_of_trusted_authority(service, &chain, signed_at).then_some(signed_at),
         expires_at: svid.not_after,
         default_return_within: service.return_within,
@@ -93,6 +96,35 @@ async fn verify_lasting_key(
         &signature,
     )
     .map_err(|_| Status::permission_denied("the lasting key did not sign the challenge"))?;
+    Ok(sha256(&key))
+}
+
+/// SHA-256 of the key that has answered a third challenge, which names the keys on record. Empty if the caller has had
+/// none of them, or if the state was not restored.
+async fn verify_former_key(
+    agent: &Agent,
+    csr: &[u8],
+    caller: &mut dyn Challenger,
+) -> Result<Vec<u8>, Status> {
+    let recorded = agent.former_keys_to_prove().concat();
+    if recorded.is_empty() {
+        return Ok(Vec::new());
+    }
+    let nonce: last_svid::Nonce = random();
+    let answer = caller
+        .challenge([nonce.to_vec(), recorded].concat())
+        .await?;
+    let Some((key, signature)) = last_svid::former_key_in(&answer) else {
+        return Ok(Vec::new());
+    };
+    key.verify(
+        SignatureAlgorithm::EcdsaSha256,
+        &last_svid::message(&nonce, csr),
+        signature,
+    )
+    .map_err(|_| {
+        Status::permission_denied("the key of an earlier SVID did not sign the challenge")
+    })?;
     Ok(sha256(&key))
 }
 
