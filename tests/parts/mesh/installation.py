@@ -20,10 +20,8 @@ def remove_all() -> None:
     """Leaves an empty cluster. Pods with the CSI driver's volume must end before the driver does."""
     kubectl("delete deployment outside --ignore-not-found")
     kubectl("delete namespace prod open istio-ingress --ignore-not-found")
-    releases = {release["name"]: release["namespace"] for release in json.loads(run("helm", "list", "-A", "-o", "json"))}
-    for name in ("istiod", "istio-base", "chancery"):
-        if name in releases:
-            run("helm", "uninstall", name, "-n", releases[name], "--wait")
+    for name, namespace in {"istiod": "istio-system", "istio-base": "istio-system", "chancery": "chancery"}.items():
+        run("helm", "uninstall", name, "-n", namespace, "--wait", "--ignore-not-found")
     kubectl("delete namespace istio-system chancery --ignore-not-found")
     SERVERS.delete_record()
     kubectl("delete configmap -A --field-selector metadata.name=istio-ca-root-cert")
