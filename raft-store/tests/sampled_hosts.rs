@@ -101,7 +101,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
     let agent = Agent {
         machine: vec![1],
         lasting_key: vec![2],
-        is_lasting_key_newer: true,
+        is_lasting_key_newer: false,
         member,
         pending: vec![PendingSvid {
             has_called: true,
@@ -223,6 +223,13 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         ("record-former-entry", message(former)),
         ("record-join-token-with-name", message(token)),
         ("record-agent-with-lasting-key", message(agent)),
+        (
+            "record-agent-with-newer-lasting-key",
+            message(Agent {
+                is_lasting_key_newer: true,
+                ..Default::default()
+            }),
+        ),
         ("record-owed-rotation", message(rotations)),
         (
             "record-node-token-with-creator",
