@@ -29,6 +29,12 @@ def agent_pod() -> Json:
     return dict(pod)
 
 
+def state_folder() -> Path:
+    """The folder of the node in which the agent keeps its SVID and its cache."""
+    [state] = [volume["hostPath"]["path"] for volume in agent_pod()["spec"]["volumes"] if volume["name"] == "state"]
+    return Path(state)
+
+
 def open_streams() -> int:
     metrics = run("curl", "-fsS", f"http://{agent_pod()['status']['podIP']}:8083/metrics")
     return sum(int(float(count)) for count in re.findall(r"^chancery_agent_rpc_open{.*} (.*)", metrics, re.MULTILINE))
@@ -54,8 +60,7 @@ def until_back(old: Json, count: int) -> None:
 
 
 def check_cache_is_private() -> None:
-    pod = agent_pod()
-    [state] = [Path(volume["hostPath"]["path"]) for volume in pod["spec"]["volumes"] if volume["name"] == "state"]
+    state = state_folder()
     in_pod = Path((state / "data/agent.cache-path").read_text())
     cache = state / in_pod.relative_to("/var/lib/chancery-agent")
     assert run("stat", "--file-system", "--format=%T", cache).strip() == "tmpfs"

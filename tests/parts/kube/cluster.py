@@ -175,6 +175,7 @@ def agent(name: str, token: str, more: str = "") -> Iterator[Path]:
     """)
     with process(folder / "log", "chancery-agent", "run", "-config", folder / "agent.toml") as log:
         yield log
+    Path(SOCKETS, f"{name}.sock").unlink(missing_ok=True)
 
 
 def until_serving(name: str) -> None:

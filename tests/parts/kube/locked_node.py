@@ -1,10 +1,12 @@
 """A node that is locked by its name cannot return as a new Node."""
 
 import os
+import shutil
 import signal
 import subprocess
 from pathlib import Path
 
+from agent_rollout import state_folder
 from cluster import DIR, SOCKETS, chancery, failure, get, kubectl, run, until
 
 HOST = "k8s:default/node1"
@@ -34,7 +36,8 @@ def locked_node() -> None:
     new = until("new Node", lambda: get("node node1"))["metadata"]["uid"]
     assert new != old
 
-    # A new pod has no state, and a token that names the new Node.
+    # A new machine has no state, and its agent has a token that names the new Node.
+    shutil.rmtree(state_folder())
     kubectl(f"-n chancery delete pod {AGENTS}")
     until("refusal", lambda: "locked" in kubectl(f"-n chancery logs {AGENTS} -c agent"))
     until("condition", lambda: "origin_closed" in chancery("cluster status -output json"))
