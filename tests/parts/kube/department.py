@@ -89,8 +89,6 @@ def check_last_signer() -> None:
 
 def replace_members(parent: Release) -> None:
     """Nobody admits the new servers: the others vouch for them, as soon as the parent runs."""
-    replace_volume(2)
-    wait_until_ready()
     with stopped(parent):
         for number in (0, 1):
             replace_volume(number)
@@ -198,10 +196,14 @@ def namespace_deleted() -> None:
 
 def department() -> None:
     with clusters() as (parent, _):
+        replace_volume(2)
+        wait_until_ready()
+        # The parent must not wait for the removed member. After its outages, it would revoke roots only with -force.
+        SHOP.replace_root()
         replace_members(parent)
         SHOP.upgrade()
         restart_without_parent(parent)
-        # The department needs new CAs from its real parent, which must not wait for the removed members.
-        SHOP.replace_root()
+        # The department needs new CAs from its real parent.
+        print(SHOP.remote("rotate"), end="")
         assert "server_name_unresolved" not in SHOP.remote("host list")
         until("parent without a waiting member", lambda: "department_member_waiting" not in parent.chancery("status"))

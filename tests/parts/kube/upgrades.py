@@ -75,8 +75,9 @@ def released_chart() -> None:
     old = DIR / "released.tgz"
     run("git", "archive", "--prefix", "chancery/", "-o", old, f"{RELEASES[-1]}:{CHART}")
     with release("released") as servers:
-        values = {"trustDomain": "example.org", "registrar": {"className": "released"}, "agent": {"socketDir": "/run/chancery-agent/released"}}
-        # The node has only the images of this version.
+        values: Json = {"trustDomain": "example.org", "registrar": {"className": "released"}, "agent": {"socketDir": "/run/chancery-agent/released"}}
+        # The node has only the images of this version, which form a cluster without a passphrase only if that is allowed.
+        values["server"] = {"config": {"keys": {"disk": {"allow_unencrypted": True}}}}
         version = run("chancery", "--version").split()[1]
         servers.helm(values | {"image": {"tag": version}}, "--wait --skip-crds", old)
         members, secret = servers.members(), get("-n released secret chancery-server")["data"]
