@@ -56,6 +56,10 @@ class Checks:
         found = []
         for cluster in self.world.clusters:
             found += [f"{cluster}: {c['name']}: {c['cause']}" for c in cluster.any().read("cluster", "status")["conditions"] if c["name"] not in ignored]
+        if self.resting:
+            # It has missed any `rotate -compromised -force` since then.
+            missed = f"is revoked, but these hosts may still trust it: {self.resting.cluster.prefix}/{self.resting}"
+            found = [condition for condition in found if not condition.endswith(missed)]
         return found
 
     def check(self):
