@@ -162,7 +162,7 @@ impl Directory {
     /// versions count that a rotation waits for, so that other changes of the bundle cause no writes.
     pub fn awaited_bundle_up_to(&self, reported: u64) -> u64 {
         self.all_authorities()
-            .filter(|a| a.status() == AuthorityStatus::Prepared || a.must_be_dropped())
+            .filter(|a| a.status() == AuthorityStatus::Prepared || a.has_left_bundle())
             .filter_map(|a| Some(a.changed?.bundle_sequence))
             .filter(|awaited| *awaited <= reported)
             .max()

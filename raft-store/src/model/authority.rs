@@ -234,10 +234,14 @@ impl Authority {
 
     /// Whether the cluster must know that every host has dropped it: it is stolen and revoked, or has lost its root.
     pub fn must_be_dropped(&self) -> bool {
+        self.has_left_bundle() && (self.has_lost_root || self.compromised)
+    }
+
+    /// Whether the key or its root was taken out of the trust bundle, at a known version of that bundle.
+    pub fn has_left_bundle(&self) -> bool {
         let is_bundle_key = !matches!(self.kind(), AuthorityKind::Wag | AuthorityKind::Access);
         let is_revoked = self.status() == AuthorityStatus::Revoked && !self.has_upstream_root();
-        self.changed.is_some()
-            && (self.has_lost_root || self.compromised && is_revoked && is_bundle_key)
+        self.changed.is_some() && (self.has_lost_root || is_revoked && is_bundle_key)
     }
 
     /// Whether it becomes valid well after `now` (Unix seconds): one of the two dates is wrong.

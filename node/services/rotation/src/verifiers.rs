@@ -464,7 +464,7 @@ impl Question<'_> {
             }
         };
         // The report of a dropped root includes the hosts. The version of a bundle is recorded only while it is awaited.
-        let is_awaited = self.need == Need::Knows || !is_root && self.authority.must_be_dropped();
+        let is_awaited = self.need == Need::Knows || !is_root && self.authority.has_left_bundle();
         match child.bundle_sequence {
             _ if is_behind => self.unconfirmed_client(),
             _ if self.need == Need::Follows || is_root && self.need == Need::Dropped => {

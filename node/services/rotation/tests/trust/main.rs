@@ -65,6 +65,12 @@ fn rotations_keep_the_invariants() {
     );
 }
 
+/// The department is offline from before the revocation of a JWT key until the other verifiers have dropped it.
+#[test]
+fn planned_rotation_waits_until_department_has_dropped_jwt_key() {
+    assert_eq!(World::run(1782, None).err(), None);
+}
+
 #[test]
 fn rotations_wait_for_proxies() {
     for seed in seeds().step_by(2) {
