@@ -57,7 +57,7 @@ class Checks:
         for cluster in self.world.clusters:
             found += [f"{cluster}: {c['name']}: {c['cause']}" for c in cluster.any().read("cluster", "status")["conditions"] if c["name"] not in ignored]
         if self.resting:
-            # It has missed any `rotate -compromised -force` since then.
+            # Status rightly names a host that was off during `rotate -compromised -force`.
             missed = f"is revoked, but these hosts may still trust it: {self.resting.cluster.prefix}/{self.resting}"
             found = [condition for condition in found if not condition.endswith(missed)]
         return found
