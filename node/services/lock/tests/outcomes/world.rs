@@ -227,13 +227,18 @@ impl World {
     /// Property 3.
     fn check_editor_stays_inside(&mut self, step: &Step, before: &BTreeSet<(String, String)>) {
         self.checks[2] += usize::from(!before.is_empty());
-        for (attestor, what) in before ^ &self.received_outside() {
+        let after = self.received_outside();
+        // The department may take its own IDs away from other teams' processes on a shared host.
+        let lost = before
+            .difference(&after)
+            .filter(|(attestor, what)| attestor != "k8s_psat" || !what.starts_with("/ads/"));
+        for (attestor, what) in lost.chain(after.difference(before)) {
             self.violated(
                 format!(
                     "property 3: an editor's {} reaches a {attestor} host",
                     variant(step)
                 ),
-                what,
+                what.clone(),
             );
         }
     }
