@@ -692,14 +692,10 @@ impl Txn<'_> {
     }
 
     /// Removes an agent.
-    pub fn remove_agent(&mut self, agent: &Agent) -> Result<(), StoreError> {
-        if let Some(closed) = crate::model::ClosedOrigin::of_ban(agent, self.is_upgraded()?) {
-            self.remove(Table::ClosedOrigins, &closed.row_key());
-        }
+    pub fn remove_agent(&mut self, agent: &Agent) {
         self.remove(Table::Agents, agent.path.as_bytes());
         self.remove(Table::AgentSequence, &agent.sequence.to_be_bytes());
         self.changed(ChangeKind::AgentRemoved(agent.path.clone()));
-        Ok(())
     }
 
     /// Join token by digest.

@@ -4,12 +4,12 @@ use aws_lc_rs::digest::{SHA256, digest};
 
 use super::address::Moves;
 use super::confine::Confinement;
-use super::{Ruling, creator, entry, host, ledger, lock, origin, rotation};
+use super::{Ruling, creator, entry, host, invitation, ledger, lock, origin, rotation};
 use crate::command::{
     ActivateAgents, AgentPath, AttestAgent, CreateJoinToken, ImportBan, NoteHolders, Outcome,
     PruneAgents, PruneJoinTokens, Refusal, RenewAgent, SetAgentVersion,
 };
-use crate::model::{Agent, Entry, JoinToken, PendingSvid, Presence, Right, TokenUse};
+use crate::model::{Agent, Entry, JoinToken, OriginKind, PendingSvid, Presence, Right, TokenUse};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -421,6 +421,16 @@ pub(super) fn import_ban(txn: &mut Txn<'_>, command: &ImportBan) -> Ruling {
     Ok(Ok(Outcome::default()))
 }
 
+/// Deletes an agent. A caller who responds for the whole cluster also lifts its ban.
+pub(super) fn evict(txn: &mut Txn<'_>, limits: &Confinement, command: &AgentPath) -> Ruling {
+    if limits.responds_everywhere()
+        && let Some(agent) = txn.agent(&command.path)?
+    {
+        txn.open_banned_origin(&agent)?;
+    }
+    delete(txn, command)
+}
+
 pub(super) fn delete(txn: &mut Txn<'_>, command: &AgentPath) -> Ruling {
     let Some(agent) = txn.agent(&command.path)? else {
         return Ok(Err(Refusal::NotFound));
@@ -468,7 +478,13 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneAgents) -> Ruling {
 
 /// Removes the agent and, if it attested with a join token, its alias entries, which it returns.
 fn remove(txn: &mut Txn<'_>, agent: &Agent) -> Result<Vec<Entry>, StoreError> {
-    txn.remove_agent(agent)?;
+    // The thief may hold the invitation, and only `evict` lifts a ban.
+    if let Some(origin) = txn.open_banned_origin(agent)?
+        && origin.kind() == OriginKind::Invitation
+    {
+        invitation::end(txn, &origin)?;
+    }
+    txn.remove_agent(agent);
     let mut aliases = Vec::new();
     if agent.attestation_type == Agent::JOIN_TOKEN
         && let Some(trust_domain) = txn.cluster()?.map(|c| c.trust_domain.clone())

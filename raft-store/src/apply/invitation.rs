@@ -7,7 +7,7 @@ use crate::command::{
     Breach, Command, CreateInvitation, CreateJoinToken, Outcome, RedeemInvitation, Redemption,
     Refusal, RevokeInvitation, Rule,
 };
-use crate::model::{Invitation, Invited, Naming};
+use crate::model::{Invitation, Invited, Naming, Origin};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -127,14 +127,11 @@ pub(super) fn revoke(txn: &mut Txn<'_>, RevokeInvitation { sha256 }: &RevokeInvi
         withdraw(txn, &invitation)?;
     } else if let Some(token) = txn.join_token(sha256)? {
         txn.remove_join_token(sha256)?;
-        if token.enrolled_department().is_some() && txn.is_upgraded()? {
-            for other in txn
-                .join_tokens()?
-                .iter()
-                .filter(|other| other.origin == token.origin)
-            {
-                txn.remove_join_token(&other.sha256)?;
-            }
+        if let Some(origin) = &token.origin
+            && token.enrolled_department().is_some()
+            && txn.is_upgraded()?
+        {
+            end(txn, origin)?;
         }
     } else if txn.node_token(sha256)?.is_some() {
         txn.remove_node_token(sha256);
@@ -181,6 +178,21 @@ pub(super) fn withdraw(txn: &mut Txn<'_>, invitation: &Invitation) -> Result<(),
         .enrolled
         .iter()
         .try_for_each(|sha256| txn.remove_join_token(sha256))
+}
+
+/// Removes the invitation and the unused join tokens of an origin.
+pub(super) fn end(txn: &mut Txn<'_>, origin: &Origin) -> Result<(), StoreError> {
+    for invitation in txn.invitations()? {
+        if invitation.origin() == *origin {
+            txn.remove_invitation(&invitation)?;
+        }
+    }
+    for token in txn.join_tokens()? {
+        if token.origin.as_deref() == Some(origin) {
+            txn.remove_join_token(&token.sha256)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether the member or department exists that it names.

@@ -265,7 +265,7 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::RenewAgent(c) => agent::renew(txn, c),
         Command::ActivateAgents(c) => agent::activate(txn, c),
         Command::BanAgent(c) => agent::ban(txn, limits, c),
-        Command::DeleteAgent(c) => agent::delete(txn, c),
+        Command::DeleteAgent(c) => agent::evict(txn, limits, c),
         Command::PruneAgents(c) => agent::prune(txn, c),
         Command::PruneJoinTokens(c) => agent::prune_join_tokens(txn, c),
         Command::ImportBan(c) => agent::import_ban(txn, c),

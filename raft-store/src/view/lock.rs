@@ -2,7 +2,7 @@
 
 use super::{Table, Txn};
 use crate::feed::ChangeKind;
-use crate::model::{ClosedOrigin, Lock, LockKind, Origin};
+use crate::model::{Agent, ClosedOrigin, Lock, LockKind, Origin};
 use crate::store::StoreError;
 
 impl Txn<'_> {
@@ -29,6 +29,20 @@ impl Txn<'_> {
     /// Closes an origin until its lock or its banned agent is removed.
     pub(crate) fn close_origin(&mut self, closed: &ClosedOrigin) {
         self.put(Table::ClosedOrigins, &closed.row_key(), closed);
+    }
+
+    /// Opens the origin that the agent's ban has closed, and returns it.
+    pub(crate) fn open_banned_origin(
+        &mut self,
+        agent: &Agent,
+    ) -> Result<Option<Origin>, StoreError> {
+        let Some(key) = ClosedOrigin::of_ban(agent, self.is_upgraded()?).map(|c| c.row_key())
+        else {
+            return Ok(None);
+        };
+        let stored: Option<ClosedOrigin> = self.get(Table::ClosedOrigins, &key)?;
+        self.remove(Table::ClosedOrigins, &key);
+        Ok(stored.map(|closed| closed.origin))
     }
 
     /// Inserts or replaces a lock. If the stored one closes other origins, remove it first.

@@ -6,7 +6,8 @@ use chancery_raft_store::command::{
     CreateInvitation, EnrolDepartment, ImportBan, Principal, RedeemInvitation, Redemption,
 };
 use chancery_raft_store::model::{
-    Binding, Invitation, Invited, Lock, LockKind, LockOwner, Origin, OriginKind, Role, Selector,
+    Binding, Invitation, Invited, Lock, LockKind, LockOwner, NameClaim, Naming, Origin, OriginKind,
+    Role, Selector,
 };
 use chancery_raft_store::{Actor, Directory};
 use proptest::prelude::*;
@@ -290,6 +291,54 @@ fn ban_agent_closes_its_origin_until_the_eviction() {
             world.ok(Command::DeleteAgent(agent_path(path)));
             assert_eq!(world.of(Table::ClosedOrigins), 0);
         }
+    }
+}
+
+#[test]
+fn invitation_of_a_banned_host_opens_only_by_the_platforms_eviction() {
+    let host = || agent_path(&path_of("a"));
+    let banned = || {
+        let mut world = with_invited_host();
+        world.ok(Command::BanAgent(host()));
+        assert_eq!(world.refused(redeem("c")), Refusal::Breach);
+        world
+    };
+
+    let world = &mut banned();
+    for command in [Command::DeleteAgent(host()), redeem("c"), join("b")] {
+        world.ok(command);
+    }
+
+    let mut replacement = named_token("d", NAME);
+    replacement.token.as_mut().unwrap().name = Some(Box::new(NameClaim {
+        alias_id: "d".into(),
+        naming: Naming::Replacement.into(),
+        ..Default::default()
+    }));
+    let no_group = Command::SetHostGroup(SetHostGroup {
+        path: NAME.into(),
+        is_group: false,
+    });
+    for (by_editor, by_host) in [
+        (vec![Command::DeleteAgent(host())], None),
+        (
+            vec![no_group, Command::CreateJoinToken(replacement)],
+            Some(join("d")),
+        ),
+    ] {
+        let world = &mut banned();
+        for command in by_editor {
+            assert_eq!(
+                as_member_of_ads(world, Role::Editor, command),
+                Refusal::None
+            );
+        }
+        if let Some(command) = by_host {
+            world.ok(command);
+        }
+        assert!(world.agent(&path_of("a")).is_none());
+        assert_eq!(world.refused(redeem("c")), Refusal::TokenUnknown);
+        assert_eq!(world.refused(join("b")), Refusal::TokenUnknown);
     }
 }
 

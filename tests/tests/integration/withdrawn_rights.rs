@@ -15,6 +15,11 @@ fn lock_host_closes_its_invitation_only_for_new_hosts() -> anyhow::Result<()> {
 }
 
 #[test]
+fn host_remove_does_not_let_a_banned_host_in_again() -> anyhow::Result<()> {
+    run("removed_after_a_ban")
+}
+
+#[test]
 fn invite_revoke_used_by_a_department_deletes_its_tokens() -> anyhow::Result<()> {
     run("revoked_enrolment")
 }

@@ -1,5 +1,6 @@
 //! `chancery.host.v1.Hosts`: counts, groups and removes hosts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chancery_admission::call::permit;
@@ -96,6 +97,9 @@ impl Hosts for HostsService {
             if let Some(rights) = permit.rights() {
                 dependents::check(&directory, rights, &agents, name.as_deref())?;
             }
+            agents
+                .iter()
+                .try_for_each(|agent| check_stays_out(&directory, agent))?;
             (
                 plan(&directory, &sight, &agents, name.as_deref(), now),
                 name,
@@ -174,6 +178,21 @@ fn check_eviction(
     )))
 }
 
+/// The record is the ban. Without it, only a lock keeps a host from attesting again.
+fn check_stays_out(directory: &Directory, agent: &Agent) -> Result<(), Status> {
+    let id = directory.spiffe_id(&agent.path);
+    let is_locked = || {
+        let mut locks = directory.locks().of(LockKind::Host, &id);
+        locks.any(|lock| lock.until == 0 && lock.owner() != LockOwner::Department)
+    };
+    if !agent.is_banned_for_good() || agent.attestation_type == Agent::JOIN_TOKEN || is_locked() {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "{id} is banned, and after its removal it could join again; to keep it out, first run `chancery lock -host` without `-for`; to lift the ban, run `chancery agent evict`"
+    )))
+}
+
 fn plan(
     directory: &Directory,
     sight: &Sight,
@@ -183,13 +202,20 @@ fn plan(
 ) -> Removal {
     let mut removal = Removal::default();
     removal.add_hosts(directory, sight, agents);
-    if let Some(name) = name {
-        removal.add_invitations(directory, now, |one| one.name == name);
-    }
+    // The removal of a banned host would open its invitation again.
+    let banned = agents.iter().filter(|agent| agent.is_banned_for_good());
+    let closed = BTreeSet::from_iter(banned.filter_map(|agent| agent.origin.as_deref()));
+    let origin_of = |sha256: &[u8]| match directory.invitation(sha256) {
+        Some(invitation) => Some(invitation.origin()),
+        None => directory.join_token(sha256)?.origin.as_deref().cloned(),
+    };
+    removal.add_invitations(directory, now, |one| {
+        name == Some(one.name) || origin_of(one.sha256).is_some_and(|from| closed.contains(&from))
+    });
     let entries = dependents::used_only_by(directory, agents, name);
     removal.add_entries(directory, entries.into_iter());
     let notes = &mut removal.report.notes;
-    notes.extend(agents.iter().find(|agent| agent.attestation_type != Agent::JOIN_TOKEN).map(|agent| {
+    notes.extend(agents.iter().find(|agent| !agent.locked && agent.attestation_type != Agent::JOIN_TOKEN).map(|agent| {
         format!("The machine can join again by {}, so switch it off or withdraw that credential.", agent.attestation_type)
     }));
     notes.extend(agents.iter().any(|agent| !agent.locked && now < agent.expires_at).then(|| {
