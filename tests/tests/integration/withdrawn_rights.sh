@@ -69,21 +69,24 @@ removed_after_a_ban() {
     at 1 invite host web -count 5 >for-web
     chancery-agent join -dir stolen <for-web >joined
     chancery-agent join -dir honest <for-web
+    for name in stolen honest; do run_agent "$name"; done
+    eventually prints '^2 attested' at 1 agent count
     name=$(grep -oE 'web@[0-9a-f]{8}' joined)
     at 1 agent ban -spiffeID "$name"
     prints 'invitations \(1\)' at 1 host remove "$name" -yes
     refuses invitation chancery-agent join -dir again <for-web
     prints '^1 attested' at 1 agent count
 
-    id=$S/spire/agent/x509pop/banned
-    exchanging banned; run_agent banned
+    id=$S/spire/agent/x509pop/db
+    exchanging db; run_agent db
     eventually at 1 agent show "$id"
-    stop banned; rm -r banned/data
+    stop db; rm -r db/data
     at 1 agent ban -spiffeID "$id"
     refuses 'could join again' at 1 host remove "$id" -yes
     at 1 lock -host "$id" -reason stolen
     lacks 'can join again' at 1 host remove "$id" -yes
-    cannot_attest banned 'banned|locked'
+    run_agent db
+    eventually grep -q 'this host is locked' db.log
 }
 
 revoked_enrolment() {
