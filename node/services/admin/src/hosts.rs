@@ -207,7 +207,7 @@ fn plan(
     let closed = BTreeSet::from_iter(banned.filter_map(|agent| agent.origin.as_deref()));
     let origin_of = |sha256: &[u8]| match directory.invitation(sha256) {
         Some(invitation) => Some(invitation.origin()),
-        None => directory.join_token(sha256)?.origin.as_deref().cloned(),
+        None => directory.origin_of_token(sha256).cloned(),
     };
     removal.add_invitations(directory, now, |one| {
         name == Some(one.name) || origin_of(one.sha256).is_some_and(|from| closed.contains(&from))
