@@ -78,6 +78,7 @@ use self::cluster::Cluster;
 pub(crate) use self::data_dir::{LockedDataDir, QUARANTINE, lock_data_dir};
 pub use self::data_dir::{SetAside, init_cluster, set_aside};
 use self::departments::{spawn_department_tasks, verifier};
+pub(crate) use self::former_cluster::fetch_config_map;
 use self::founding::{announce_start, found_cluster, wait_until_founded};
 use self::host::Host;
 use self::issuance::Issuance;

@@ -115,7 +115,8 @@ pub enum KeyFileProblem {
     Sealed,
     /// The passphrase does not decrypt it.
     #[error(
-        "the passphrase does not open it: it was sealed with another one, or somebody changed the file"
+        "the passphrase does not open it: it was sealed with another one, or somebody changed the file. Use the right \
+         passphrase; if that is lost, replace this server, or restore a full backup if all servers have lost it"
     )]
     Unsealing,
     /// The private key does not belong to the public key.

@@ -88,20 +88,20 @@ impl Publisher<'_> {
     ///
     /// The ConfigMap of istiod's namespace decides for the whole mesh. Another CA's is taken over only if that changes
     /// nothing for the running proxies: they already trust a root of ours, and lose no other. Another cluster of this
-    /// trust domain counts as the same CA only if it has a root in common with this one.
+    /// trust domain counts as the same CA only if it has a root in common with this one. That includes the cluster from
+    /// whose backup this one was restored, because it may have revoked the backup's roots.
     pub(crate) fn may_write(&self) -> Result<bool, String> {
         self.ca.check_allowed()?;
         let issuer = &self.ca.server.issuer;
         let (own, wanted) = (digests(&issuer.bundle().roots()), digests(&self.ca.roots()));
         let namespace = &self.mesh.settings.istiod_namespace;
-        let own_ids = self.own_cluster_ids();
+        let own_id = self.cluster_id();
         let config_maps = self.config_maps.objects();
         let Some(config_maps) = config_maps.as_ref().filter(|_| !own.is_empty()) else {
             return Ok(false);
         };
         let is_foreign = |found: &&Found| {
-            !self.is_own(found)
-                || (!own_ids.contains(&found.writer) && found.roots.is_disjoint(&own))
+            !self.is_own(found) || (found.writer != own_id && found.roots.is_disjoint(&own))
         };
         let problem = match config_maps.get(namespace).filter(is_foreign) {
             Some(found) if found.roots.is_empty() => return Ok(true),
@@ -117,12 +117,8 @@ impl Publisher<'_> {
         ))
     }
 
-    /// The ID of this cluster, and those that it had before its restores and recoveries.
-    fn own_cluster_ids(&self) -> Vec<String> {
-        let directory = self.ca.server.state.local();
-        let cluster = directory.cluster();
-        let past = cluster.past_epochs.iter().map(|epoch| &epoch.cluster_id);
-        past.chain([&cluster.id]).cloned().collect()
+    fn cluster_id(&self) -> String {
+        self.ca.server.state.local().cluster().id.clone()
     }
 
     /// Whether a cluster of this trust domain has written these roots.
@@ -203,7 +199,7 @@ impl Publisher<'_> {
 
     /// The namespaces whose ConfigMap is missing or differs. One that is no longer selected may still have proxies.
     fn outdated(&self, wanted: &Digests) -> BTreeSet<String> {
-        let own_ids = self.own_cluster_ids();
+        let own_id = self.cluster_id();
         let (namespaces, config_maps) = (self.namespaces.objects(), self.config_maps.objects());
         let (Some(namespaces), Some(config_maps)) = (&*namespaces, &*config_maps) else {
             return BTreeSet::new();
@@ -217,7 +213,7 @@ impl Publisher<'_> {
             .filter(|namespace| {
                 let found = config_maps.get(*namespace);
                 !found.is_some_and(|found| {
-                    self.is_own(found) && own_ids.contains(&found.writer) && found.roots == *wanted
+                    self.is_own(found) && found.writer == own_id && found.roots == *wanted
                 })
             })
             .cloned()
@@ -225,7 +221,6 @@ impl Publisher<'_> {
     }
 
     async fn write(&self, namespace: &str, pem: &str) -> Result<(), Error> {
-        let cluster_id = self.ca.server.state.local().cluster().id.clone();
         let object = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
@@ -233,7 +228,7 @@ impl Publisher<'_> {
                 "name": NAME,
                 "namespace": namespace,
                 "labels": {"istio.io/config": "true"},
-                "annotations": {MARK: self.mark(&digests_in(pem.as_bytes())), WRITER: cluster_id},
+                "annotations": {MARK: self.mark(&digests_in(pem.as_bytes())), WRITER: self.cluster_id()},
             },
             "data": {KEY: pem},
         });

@@ -37,12 +37,12 @@ impl Former {
         let Some((set, (first, others))) = kubernetes.stateful_set.as_ref().zip(maps) else {
             return Ok(None);
         };
-        if let Some(former) = Self::of(&fetch(first).await?, first) {
+        if let Some(former) = Self::of(&fetch_config_map(first).await?, first) {
             return Ok(Some(former));
         }
         for map in others {
             if map.kubeconfig == set.kubeconfig
-                && let Some(former) = Self::of_other(&fetch(map).await?, map)
+                && let Some(former) = Self::of_other(&fetch_config_map(map).await?, map)
             {
                 return Ok(Some(former));
             }
@@ -73,7 +73,7 @@ impl Former {
 }
 
 /// `null` if the ConfigMap is missing.
-async fn fetch(map: &BundleConfigMap) -> Result<Value, Error> {
+pub(crate) async fn fetch_config_map(map: &BundleConfigMap) -> Result<Value, Error> {
     // An empty patch reads it with the one permission that publishing needs.
     match ApiServer::new(map.kubeconfig.clone())
         .patched(&map.path, &json!({}))

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::former_cluster::{CLUSTER_ID, START_ANEW, TRUST_DOMAIN};
 use super::parts::Parts;
+use crate::backup::published_roots::{ROOTS, Record};
 
 /// How often the bundle in memory is compared with the published one.
 const BUNDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -103,13 +104,20 @@ async fn publish_bundle(map: BundleConfigMap, state: StateHandle, issuer: Issuer
     let api = ApiServer::new(map.kubeconfig);
     let condition = BUNDLE_NOT_PUBLISHED.scoped(&name);
     let (mut published, mut age) = (String::new(), Stopwatch::start());
+    let mut recorded = Record::default();
     loop {
         let pem = issuer.bundle().to_pem();
+        let current = Record::of(state.registry());
+        // Otherwise each write to the cluster would change the ConfigMap.
+        if current.roots != recorded.roots {
+            (recorded, published) = (current, String::new());
+        }
         let is_due = !pem.is_empty() && (pem != published || age.elapsed() > REPUBLISH_AFTER);
         // A leader that lost its quorum must not overwrite the bundle of its successor.
         if is_due && state.ensure_latest().await.is_ok() {
             let cluster = state.local().cluster().clone();
-            let record = json!({CLUSTER_ID: cluster.id, TRUST_DOMAIN: cluster.trust_domain, START_ANEW: null});
+            let roots = json!(recorded).to_string();
+            let record = json!({CLUSTER_ID: cluster.id, TRUST_DOMAIN: cluster.trust_domain, START_ANEW: null, ROOTS: roots});
             let patch = json!({"metadata": {"annotations": record}, "data": {&map.key: pem}});
             match patch_config_map(&api, &map.path, &patch).await {
                 Ok(()) => {

@@ -21,7 +21,7 @@ use super::former_cluster::Former;
 use super::host::Host;
 use super::node::{Node, load_or_create_record};
 use super::signals::StopSignals;
-use crate::backup::{self, Backup, Input, NextKey, Options, Renewed};
+use crate::backup::{self, Backup, Input, NextKey, Options, Renewed, key_files};
 
 /// Who a new epoch records as its cause.
 const BY: &str = "[recovery] in the configuration";
@@ -73,7 +73,10 @@ pub(super) async fn replace_cluster(
     admin_port.forms(progress.clone());
     let missing = || {
         let file = recovery.backup_file.as_ref()?;
-        (!file.exists()).then(|| format!("the backup {} does not exist yet", file.display()))
+        (!file.exists()).then(|| {
+            let newest = newest_own_backup(config).unwrap_or_default();
+            format!("the backup {} does not exist yet{newest}", file.display())
+        })
     };
     let next = tokio::select! {
         next = stand_by(plan, &node.peer_tls, peer_port, &standby, missing, &progress) => next?,
@@ -91,7 +94,10 @@ pub(super) async fn replace_cluster(
             }
             renewed.aside
         }
-        Next::Join => set_aside_locked(&config.data_dir, lock)?.map(|aside| aside.to),
+        Next::Join => {
+            tokio::task::block_in_place(|| set_aside_unusable_keys(config))?;
+            set_aside_locked(&config.data_dir, lock)?.map(|aside| aside.to)
+        }
     };
     tracing::warn!(
         target: "chancery::audit",
@@ -163,6 +169,7 @@ fn begin(
             checked: &restore.checked,
         };
         set_next_key(&next, wanted.newer_key.as_ref())?;
+        set_aside_unusable_keys(config)?;
         return restore.run(config, lock, BY.to_owned());
     }
     let survivor = backup::Recovery::look_locked(config, lock)?;
@@ -183,7 +190,32 @@ fn begin(
         checked: &checked,
     };
     set_next_key(&next, new_key.as_ref())?;
+    set_aside_unusable_keys(config)?;
     Ok(survivor.run(config, checked, BY.to_owned())?)
+}
+
+/// The volume may have outlasted the Secret with its passphrase.
+fn set_aside_unusable_keys(config: &Config) -> anyhow::Result<()> {
+    if let Some(disk) = config.keys.files()
+        && let Some(to) = key_files::set_aside_unusable(disk)?
+    {
+        tracing::warn!(
+            "[recovery] the passphrase opens none of this server's key files; they are now in {}",
+            to.display()
+        );
+    }
+    Ok(())
+}
+
+/// Names the newest full backup of this server, because nobody can list the folder of a container without a shell.
+fn newest_own_backup(config: &Config) -> Option<String> {
+    let files = config.backup.directory.as_ref()?.read_dir().ok()?;
+    let paths = files.flatten().map(|file| file.path());
+    let backups = paths.filter(|path| path.extension().is_some_and(|end| end == "age"));
+    Some(format!(
+        "; this server's newest is {}",
+        backups.max()?.display()
+    ))
 }
 
 /// No key is created here, because its only copy would be on this server.

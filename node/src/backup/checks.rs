@@ -193,7 +193,13 @@ impl Candidate<'_> {
             None if options.purpose == Purpose::Rehearsal => bail!(roots::missing(facts, now)),
             None => {
                 let why = match replay.has_revoked_roots {
-                    true => format!("hosts would not trust this server. {REVOKED_ROOT}"),
+                    true => {
+                        let source = replay.withdrawing_config_map();
+                        let source =
+                            source.map(|path| format!(" The trust bundle in {path} shows that."));
+                        let source = source.unwrap_or_default();
+                        format!("hosts would not trust this server. {REVOKED_ROOT}{source}")
+                    }
                     false => format!(
                         "{}\nUse a full backup, another server, or the HSM that has one of them.",
                         roots::missing(facts, now)

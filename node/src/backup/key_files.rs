@@ -86,6 +86,27 @@ impl OpenKeys {
     }
 }
 
+/// Renames the key folder if the passphrase opens none of its keys, because no server could start with it. Returns its
+/// new path.
+pub(crate) fn set_aside_unusable(disk: &DiskKeys) -> anyhow::Result<Option<PathBuf>> {
+    let folder = &disk.directory;
+    let has_keys = read_folder(folder)?
+        .keys()
+        .any(|name| name.ends_with(".key"));
+    if !has_keys || !OpenKeys::of_folder(Some(disk))?.is_empty() {
+        return Ok(None);
+    }
+    let mut names = (1..u32::MAX).map(|n| folder.with_added_extension(format!("set-aside-{n}")));
+    let to = names.find(|to| !to.exists()).context("no name is free")?;
+    fs::rename(folder, &to).with_context(|| {
+        format!(
+            "the passphrase opens no key in {}, and that folder cannot be renamed; move its files away",
+            folder.display()
+        )
+    })?;
+    Ok(Some(to))
+}
+
 /// A private file that is only in memory, and ends with this process.
 pub(crate) struct MemoryFile(File);
 

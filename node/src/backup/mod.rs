@@ -4,7 +4,8 @@
 //! A restore and a recovery both begin a new epoch of the cluster (see `raft-store`'s `epoch`), with another cluster id,
 //! node id and peer key. Nodes of the old epoch and nodes of the new one refuse each other's calls.
 //!
-//! Both pass the same `checks`, and apply the later changes that took access away, from audit logs (`replay`).
+//! Both pass the same `checks`, and apply the later changes that took access away, from audit logs (`replay`) and
+//! from the trust bundle in Kubernetes (`published_roots`).
 //!
 //! The state in the data directory is replaced completely or not at all, even if the process
 //! crashes (`exchange`). The old state is kept. The same holds when a server migrates the state of an
@@ -20,6 +21,7 @@ mod input;
 pub(crate) mod key_files;
 mod migration;
 mod next_key;
+pub(crate) mod published_roots;
 mod recovery;
 mod repeat;
 mod replay;

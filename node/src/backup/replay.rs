@@ -24,7 +24,8 @@ use chancery_transport::PeerKey;
 use serde::{Deserialize, Serialize};
 
 use super::admin_logs::Sent;
-use super::{BackupError, Options, exchange, input, key_files, undone};
+use super::published_roots::Difference;
+use super::{BackupError, Options, Purpose, exchange, input, key_files, undone};
 
 /// What to do if the cluster gets new roots.
 const NEW_ROOT: &str = "It creates a new root: write the output of `chancery bundle show` to `trust_bundle_path` on each host, and \
@@ -41,6 +42,7 @@ const REFUSED_MAX: usize = 20;
 /// The later changes, before they are applied.
 pub(crate) struct Replay {
     later: LaterChanges,
+    published: Difference,
     is_skipped: bool,
     /// It has read a log that continues after the state, from another source than the backup itself.
     pub(super) has_later_log: bool,
@@ -62,6 +64,12 @@ pub(crate) struct Replay {
 pub struct ReplayReport {
     skipped: bool,
     applied: Vec<String>,
+    /// The ConfigMap with the former cluster's roots, and what was applied from it.
+    published_in: String,
+    applied_from_config_map: Vec<String>,
+    /// The IDs of newer roots that leave the trust bundle.
+    lost_roots: Vec<String>,
+    unread_config_map: Option<String>,
     pub(crate) commands_to_repeat: Vec<String>,
     periods_without_log: Vec<PeriodReport>,
     problems: Vec<String>,
@@ -152,7 +160,12 @@ impl Replay {
         let had_root = facts
             .signing_authorities(now)
             .any(|authority| !authority.has_upstream_root());
-        for withdrawal in later.withdrawals() {
+        let logged = Vec::from_iter(later.withdrawals().cloned());
+        let published = match flags.purpose == Purpose::Replace && !flags.skip_replay {
+            true => Difference::read(config, baseline, &facts, &logged, now)?,
+            false => Difference::default(),
+        };
+        for withdrawal in logged.iter().chain(&published.withdrawals) {
             for authority in &mut facts.authorities {
                 withdrawal.apply_to_authority(authority);
             }
@@ -161,6 +174,7 @@ impl Replay {
         Ok(Self {
             has_later_log: sent.is_from_store || has_other_log(&later.continuing, scratch.path()),
             later,
+            published,
             is_skipped: flags.skip_replay,
             past_cluster_ids: baseline.cluster.ids().cloned().collect(),
             facts,
@@ -210,7 +224,15 @@ impl Replay {
     }
 
     pub(super) fn withdrawals(&self) -> Vec<Withdrawal> {
-        self.later.withdrawals().cloned().collect()
+        let all = self.later.withdrawals().chain(&self.published.withdrawals);
+        all.cloned().collect()
+    }
+
+    /// The path of the ConfigMap by which a root is withdrawn.
+    pub(super) fn withdrawing_config_map(&self) -> Option<&str> {
+        let mut all = self.published.withdrawals.iter();
+        all.any(|withdrawal| !withdrawal.is_lift())
+            .then_some(&self.published.source)
     }
 
     pub(super) fn report(&self, begun: &Begun) -> ReplayReport {
@@ -241,7 +263,15 @@ impl Replay {
         let positions = changes.iter().filter(|(change, result)| {
             has_changed(result) && change.withdrawal.as_deref().and_then(describe).is_some()
         });
+        let from_config_map = (self.published.withdrawals.iter())
+            .zip(remaining)
+            .filter(|(_, result)| *result != WithdrawalResult::Unchanged)
+            .filter_map(|(withdrawal, _)| describe(withdrawal));
         ReplayReport {
+            published_in: self.published.source.clone(),
+            applied_from_config_map: from_config_map.collect(),
+            lost_roots: self.published.lost.clone(),
+            unread_config_map: self.published.unread.clone(),
             applied_positions: positions.map(|(change, _)| change.log_index).collect(),
             skipped: self.is_skipped,
             applied,
@@ -288,6 +318,7 @@ impl ReplayReport {
             skipped = self.skipped,
             applied_count = self.applied.len(),
             applied = %first(&self.applied),
+            applied_from_config_map = %first(&self.applied_from_config_map),
             undone_count = self.commands_to_repeat.len(),
             periods_without_log = %serde_json::json!(self.periods_without_log),
             problems = %first(&self.problems),
@@ -303,13 +334,27 @@ impl fmt::Display for ReplayReport {
                 f,
                 "warning: the replay was skipped, so all access that was withdrawn after the backup is back."
             )?;
-        } else if self.applied.is_empty() {
+        } else if self.applied.is_empty() && self.applied_from_config_map.is_empty() {
             writeln!(
                 f,
                 "No later lock, deletion or other withdrawal was applied."
             )?;
         }
         list(f, "Applied from the audit log:", &self.applied)?;
+        let title = format!("Applied from the trust bundle in {}:", self.published_in);
+        list(f, &title, &self.applied_from_config_map)?;
+        list(
+            f,
+            "warning: these roots are newer than the restored state, and leave the trust bundle. Their SVIDs are refused, so restart \
+             the proxies of a mesh:",
+            &self.lost_roots,
+        )?;
+        if let Some(why) = &self.unread_config_map {
+            writeln!(
+                f,
+                "warning: {why}. The server will overwrite that trust bundle, even if a root was revoked since."
+            )?;
+        }
         list(f, "Undone as you have asked:", &self.undone_on_request)?;
         for problem in &self.problems {
             writeln!(f, "warning: audit log: {problem}")?;
@@ -478,6 +523,8 @@ fn describe(withdrawal: &Withdrawal) -> Option<String> {
             ("marked as compromised: authority", &authority.id)
         }
         Withdrawal::Revoke(authority) => ("revoked authority", &authority.id),
+        Withdrawal::KeepRoot(root) if root.upstream => ("kept the newer root", &root.id),
+        Withdrawal::KeepRoot(root) => ("kept for a day: the newer root", &root.id),
         Withdrawal::RemoveFromBundle(key) => ("removed from the trust bundle: key", &key.id),
     };
     Some(format!("{action} {}", shell_word(name)))

@@ -10,7 +10,8 @@ use crate::command::{
     WithdrawRevocation,
 };
 use crate::model::{
-    Authority, AuthorityKind, AuthorityStatus, Binding, Child, Department, Lock, RetiredCluster,
+    Authority, AuthorityKind, AuthorityStatus, Binding, BundleAuthority, Child, Department, Lock,
+    RetiredCluster,
 };
 use crate::store::StoreError;
 use crate::view::{Table, Txn};
@@ -69,6 +70,8 @@ pub enum Withdrawal {
     Revoke(AuthorityName),
     /// Removes an upstream root or a downstream cluster's key from the trust bundle.
     RemoveFromBundle(AuthorityName),
+    /// Keeps a root in the trust bundle that is newer than the state, because workloads have SVIDs from it.
+    KeepRoot(BundleAuthority),
     /// Registers the lasting key of an agent that has none. Without it, the agent could not return if its SVID is from a
     /// root that the state lacks.
     RegisterLastingKey {
@@ -123,6 +126,7 @@ impl Withdrawal {
                 | Self::EndRevocation(_)
                 | Self::RegisterLastingKey { .. }
                 | Self::RecreateDepartment(_)
+                | Self::KeepRoot(_)
         )
     }
 
@@ -203,6 +207,14 @@ impl Withdrawal {
                 retirement::note_cluster(txn, &cluster, &[], false)?;
             }
             Self::RecreateDepartment(later) => department::recreate(txn, later)?,
+            Self::KeepRoot(root) => {
+                let sequence = txn.next_sequence()?;
+                txn.put_bundle_authority(&BundleAuthority {
+                    sequence,
+                    ..root.clone()
+                });
+                txn.bundle_changed()?;
+            }
             Self::RegisterLastingKey { path, key_sha256 } => {
                 if let Some(mut agent) = txn.agent(path)?
                     && agent.lasting_key.is_empty()

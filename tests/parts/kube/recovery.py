@@ -1,6 +1,7 @@
 """Runs the commands of docs/runbooks/recovery-on-kubernetes.md, on a cluster that loses volumes."""
 
 import json
+import os
 import re
 import shutil
 import tempfile
@@ -25,10 +26,13 @@ from cluster import (
     run,
     until,
 )
+from release import Release
 
 PAGE = "runbooks/recovery-on-kubernetes.md"
 SERVER_PODS = "app.kubernetes.io/instance=chancery,app.kubernetes.io/component=server"
 BACKUPS = DIR / "volume-backups-0"
+READ_ID = "CLUSTER=$(kubectl -n chancery get"
+FINISH = "recovery.clusterID=,"
 
 
 def blocks(*texts: str) -> str:
@@ -192,8 +196,7 @@ def all_volumes_lost() -> None:
     assert get("-n chancery configmap chancery-bundle")["data"] == bundle
     assert "needs recovery.clusterID" in failure(lambda: helm({"recovery": {"clusterID": "", "backup": "a.backup"}}))
 
-    read_id = "CLUSTER=$(kubectl -n chancery get"
-    runbook(first=blocks(read_id, "generic recovery-key", "BACKUP=chancery.age") + restore_without_log())
+    runbook(first=blocks(READ_ID, "generic recovery-key", "BACKUP=chancery.age") + restore_without_log())
     restored = cluster_id()
     assert restored != old and own_entries() == saved
     assert get("-n chancery configmap chancery-bundle")["data"]["bundle.crt"] == bundle["bundle.crt"]
@@ -203,11 +206,61 @@ def all_volumes_lost() -> None:
     assert cluster_id() == restored and own_entries() == saved | {"newer"}
 
     # Back to an earlier time.
-    runbook(read_id, "BACKUP=chancery.age", "recovery.pod=0")
+    runbook(READ_ID, "BACKUP=chancery.age", "recovery.pod=0")
     earlier = cluster_id()
     assert earlier != restored and own_entries() == saved
-    runbook("recovery.clusterID=,")
+    runbook(FINISH)
     assert cluster_id() == earlier
     check_agent("after-second-restore")
     for name in own_entries():
         chancery(f"entry delete -entryID {name}")
+
+
+def published_roots() -> set[str]:
+    pem = get("-n chancery configmap chancery-bundle")["data"]["bundle.crt"]
+    return set(re.findall(r"-----BEGIN.*?-----END CERTIFICATE-----", pem, re.DOTALL))
+
+
+def until_logged(text: str) -> None:
+    until(text, lambda: text in kubectl("-n chancery logs chancery-server-0"))
+
+
+def roots_changed_after_backup() -> None:
+    """Without an audit log, only the ConfigMap shows that the backup's root was stolen, and which root workloads use."""
+    until("full backup", lambda: runbook("backup full"))
+    stolen = published_roots()
+    until("new root", lambda: published_roots().isdisjoint(stolen) or not chancery("rotate -compromised -force"), 300)
+    current = published_roots()
+    lose_volumes("stolen", 0, 1, 2)
+
+    restore = restore_without_log().rpartition("kubectl -n chancery rollout")[0]
+    runbook(first=blocks(READ_ID, "generic recovery-key", "BACKUP=chancery.age") + restore)
+    until_logged("configmaps/chancery-bundle shows that")
+    assert published_roots() == current
+
+    Release("chancery").helm({"recovery": {"acceptNewRoots": True}}, flags="")
+    kubectl(f"-n chancery delete pod -l {SERVER_PODS}")
+    cluster_id()
+    until_logged("kept for a day")
+    until("a new root beside the one in use", lambda: published_roots() > current)
+    assert published_roots().isdisjoint(stolen)
+    check_agent("after-theft")
+    runbook(FINISH)
+
+
+def passphrase_lost() -> None:
+    """The volumes outlast the Secret, as when they are bound again after the namespace was deleted."""
+    old, roots = cluster_id(), published_roots()
+    until("full backup", lambda: runbook("backup full"))
+    kubectl("-n chancery patch secret chancery-passphrase -p", json.dumps({"stringData": {"passphrase": os.urandom(32).hex()}}))
+    kubectl(f"-n chancery delete pod -l {SERVER_PODS}")
+    until_logged("the passphrase does not open it")
+
+    restore = blocks("recovery.pod=0").rpartition("kubectl -n chancery rollout")[0]
+    runbook(first=blocks(READ_ID, "generic recovery-key") + "BACKUP=none\n" + restore)
+    status = "-n chancery exec chancery-server-0 -- chancery status -check"
+    newest = until("the name of a backup", lambda: re.search(r"newest is /var/lib/chancery/(\S+\.age)", failure(lambda: kubectl(status))))
+    runbook("recovery.pod=0", first=blocks(READ_ID) + f"BACKUP={newest[1]}")
+    assert cluster_id() != old and published_roots() == roots
+    check_agent("after-new-passphrase")
+    runbook(FINISH)

@@ -22,7 +22,7 @@ from load_job import load_job
 from locked_node import locked_node
 from mounted_bundle import mounted_bundle
 from platforms import platform
-from recovery import all_volumes_lost, reinstalled, scheduled_backups, two_volumes_lost
+from recovery import all_volumes_lost, passphrase_lost, reinstalled, roots_changed_after_backup, scheduled_backups, two_volumes_lost
 from release import Release, examples
 from rendering import chart, external_address, extra_lists, production_settings, refused_values, same_rendering, usual_values, without_servers
 from static_pods import static_pod
@@ -280,7 +280,8 @@ STEPS += [production_settings, without_servers, external_address, reused_values,
 STEPS += [node_registered_again, config_typo, agent_config_typo, changed_annotation, load_job, leader_deleted]
 STEPS += [mounted_bundle, rollout, volume_lost, wrong_pod, scaling]
 STEPS += [bad_tokens, selectors, static_pod, secret_store, broker, api_server_down, pod_deleted, all_stopped, agent_rollout, locked_node]
-STEPS += [reinstalled, scheduled_backups, two_volumes_lost, all_volumes_lost, hsm, released_chart, platform, from_spire]
+STEPS += [reinstalled, scheduled_backups, two_volumes_lost, all_volumes_lost, roots_changed_after_backup, passphrase_lost]
+STEPS += [hsm, released_chart, platform, from_spire]
 STEPS += [parent_volumes_lost, namespace_deleted, department, agents_only, thousand_pods]
 
 

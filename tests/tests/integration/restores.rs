@@ -60,6 +60,11 @@ fn restore_needs_the_key_of_any_trusted_root() -> anyhow::Result<()> {
 }
 
 #[test]
+fn restore_sets_key_files_aside_whose_passphrase_is_lost() -> anyhow::Result<()> {
+    run("lost_passphrase")
+}
+
+#[test]
 fn rotate_replaces_a_root_whose_key_is_lost() -> anyhow::Result<()> {
     run("new_root_on_request")
 }

@@ -362,6 +362,26 @@ lost_keys() {
     eventually is_signed_for web
 }
 
+# As in Kubernetes, when the volumes outlast the Secret with the passphrase.
+lost_passphrase() {
+    begin
+    local cluster
+    cluster=$(cluster_id 1)
+    save backups
+    stop 1
+    cp -a 1/chancery.keys older
+    openssl rand -hex 32 >"$(grep -oP 'passphrase_file = .\K[^"'"'"']+' 1/chancery.toml)"
+    refuses 'passphrase does not open it.*restore a full backup' run 1
+    section 1 "$cluster"
+    refuses 'Nothing was changed.*accept_new_roots' run 1
+    diff -r older 1/chancery.keys
+
+    section 1 "$cluster" "backup_file = '$(echo "$PWD"/backups/*.age)'" "recovery_key_file = '$PWD/key'"
+    start 1
+    diff -r older 1/chancery.keys.set-aside-1
+    eventually is_signed_for web
+}
+
 new_root_on_request() {
     first
     stop 1

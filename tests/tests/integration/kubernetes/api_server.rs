@@ -145,6 +145,8 @@ impl State {
                 self.review_count += 1;
                 json!({"status": self.reviews.get(token).unwrap_or(&recorded["reviews"][token])})
             }
+            // An empty patch reads the object.
+            Some("PATCH") if body == json!({}) => self.patches.get(path).ok_or(404u16)?.clone(),
             Some("PATCH") => {
                 self.patches.insert(path.to_owned(), body.clone());
                 if body["kind"] == "ConfigMap" && head.contains("application/apply-patch+yaml") {

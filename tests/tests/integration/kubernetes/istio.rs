@@ -5,6 +5,7 @@ mod locks;
 mod proxy;
 mod publishing;
 mod requests;
+mod restores;
 mod rotation;
 
 use anyhow::{Context as _, ensure};
