@@ -257,7 +257,7 @@ def passphrase_lost() -> None:
     until_logged("the passphrase does not open it")
 
     restore = blocks("recovery.pod=0").rpartition("kubectl -n chancery rollout")[0]
-    runbook(first=blocks(READ_ID, "generic recovery-key") + "BACKUP=none\n" + restore)
+    runbook(first=blocks(READ_ID, "generic recovery-key") + "BACKUP=none.age\n" + restore)
     status = "-n chancery exec chancery-server-0 -- chancery status -check"
     newest = until("the name of a backup", lambda: re.search(r"newest is /var/lib/chancery/(\S+\.age)", failure(lambda: kubectl(status))))
     runbook("recovery.pod=0", first=blocks(READ_ID) + f"BACKUP={newest[1]}")
