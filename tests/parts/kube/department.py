@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from cluster import CHART, DIR, documented, failure, kubectl, run, until
+from cluster import CHART, DIR, documented, failure, get, kubectl, run, until
 from recovery import blocks, restore_without_log
 from release import Release, examples, release
 from shapes import MAIN_GUIDE, NODE, Shape, mutual_tls, outside_host
@@ -39,6 +39,12 @@ def install() -> None:
     # With shared keys, a new server would sign without the parent, and `check_last_signer` would test nothing.
     SHOP.follow("helm install", {"--wait": f"--wait --set {limit},server.config.issuance.authority_scope=per-node"})
     assert "shop" in SHOP.follow("helm test")
+
+
+def remove_department() -> None:
+    run("helm", "uninstall", "chancery", "-n", SHOP.name, "--wait")
+    kubectl(f"delete namespace {SHOP.name}")
+    SERVERS.delete_record()
 
 
 def voters() -> dict[str, str]:
@@ -140,9 +146,7 @@ def clusters() -> Iterator[tuple[Release, Path]]:
         invitation = parent.shell(examples(MAIN_GUIDE, "sh", "## Clients outside")[0])
         with outside_host(SHOP, invitation) as socket, mutual_tls(SHOP, socket, documented(SHOP.page), "/shop"):
             yield parent, socket
-        run("helm", "uninstall", "chancery", "-n", SHOP.name, "--wait")
-        kubectl(f"delete namespace {SHOP.name}")
-        SERVERS.delete_record()
+        remove_department()
     kubectl(f"wait --for delete --timeout 3m namespace/parent namespace/{SHOP.name}-apps")
     shutil.rmtree(DIR / f"host-{SHOP.name}")
 
@@ -150,6 +154,39 @@ def clusters() -> Iterator[tuple[Release, Path]]:
 def parent_volumes_lost() -> None:
     with clusters() as (parent, socket):
         restore_parent(parent, socket)
+
+
+def department_restored_after_theft() -> None:
+    """The department's backup has a root that the parent has revoked since. Its pods must not get that root again."""
+
+    def roots(pem: str) -> set[str]:
+        return set(re.findall(r"BEGIN CERTIFICATE-+([^-]+)", pem))
+
+    def published() -> set[str]:
+        return roots(get("-n shop configmap chancery-bundle")["data"]["bundle.crt"])
+
+    with release("parent") as parent:
+        install_parent(parent)
+        install()
+        until("full backup", lambda: SERVERS.shell(blocks("backup full")))
+        stolen = published()
+        parent.chancery("rotate -compromised" + "".join(f" -confirmServer {node}" for node in (1, 2, 3)))
+        current = roots(parent.chancery("bundle show"))
+        assert current.isdisjoint(stolen)
+        until("the parent's new root", lambda: published() == current)
+        SERVERS.add_volumes(3)
+        SERVERS.kubectl("delete " + " ".join(f"pvc/data-chancery-server-{pod} pod/chancery-server-{pod}" for pod in range(3)))
+        until("servers that stand by", lambda: "cluster_not_founded" in failure(lambda: SERVERS.chancery("status -check")))
+
+        prepare = blocks("CLUSTER=$(kubectl -n chancery get", "generic recovery-key", "BACKUP=chancery.age")
+        SERVERS.shell(prepare + restore_without_log().rpartition("kubectl -n chancery rollout")[0])
+        assert until("restored bundle", lambda: roots(SERVERS.chancery("bundle show"))) == current
+        SERVERS.shell(f'chancery() {{ {SHOP.remote_command} "$@"; }}\n' + blocks("ENROLMENT="))
+        SERVERS.kubectl("rollout status statefulset/chancery-server --timeout 5m")
+        until("SVID in a pod", lambda: SHOP.follow("helm test"))
+        assert published() == current
+        remove_department()
+    kubectl("wait --for delete --timeout 3m namespace/parent")
 
 
 def namespace_deleted() -> None:

@@ -15,7 +15,7 @@ from attestation import bad_tokens, selectors
 from cluster import CHART, DIR, SERVERS, Api, Json, add_volumes, agent, agent_folder, apply, chancery, documented, entries, failure, get, helm
 from cluster import kubectl, logged, pod_token, process, run, until, until_serving
 from delegation import broker, secret_store
-from department import department, namespace_deleted, parent_volumes_lost
+from department import department, department_restored_after_theft, namespace_deleted, parent_volumes_lost
 from from_spire import from_spire
 from invalid_resources import node_registered_again, template_typo
 from load_job import load_job
@@ -282,7 +282,7 @@ STEPS += [mounted_bundle, rollout, volume_lost, wrong_pod, scaling]
 STEPS += [bad_tokens, selectors, static_pod, secret_store, broker, api_server_down, pod_deleted, all_stopped, agent_rollout, locked_node]
 STEPS += [reinstalled, scheduled_backups, two_volumes_lost, all_volumes_lost, roots_changed_after_backup, passphrase_lost]
 STEPS += [hsm, released_chart, platform, from_spire]
-STEPS += [parent_volumes_lost, namespace_deleted, department, agents_only, thousand_pods]
+STEPS += [parent_volumes_lost, department_restored_after_theft, namespace_deleted, department, agents_only, thousand_pods]
 
 
 def main() -> None:
