@@ -305,7 +305,8 @@ mod tests {
     fn new_root() -> X509Authority {
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap());
+        let certificate = params
+            .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         X509Authority::new(certificate.unwrap().der().to_vec(), false).unwrap()
     }
 

@@ -103,6 +103,17 @@ def lose_volumes(prefix: str, *pods: int) -> None:
     until("new pods", lambda: [kubectl(f"-n chancery exec chancery-server-{pod} -- chancery --version") for pod in pods])
 
 
+def restart_servers() -> None:
+    """kubectl's own wait can hang if the StatefulSet replaces a pod quickly."""
+
+    def pods() -> set[str]:
+        return {pod["metadata"]["uid"] for pod in get(f"-n chancery pod -l {SERVER_PODS}")["items"]}
+
+    before = pods()
+    kubectl(f"-n chancery delete pod -l {SERVER_PODS} --wait=false")
+    until("new pods", lambda: len(pods() - before) == len(before))
+
+
 def back_up(job: str) -> Json:
     """Runs the CronJob once. Returns the status of the job when a pod has ended."""
 
@@ -180,7 +191,7 @@ def two_volumes_lost() -> None:
 
     # The values stay set.
     add_entry("later")
-    kubectl(f"-n chancery delete pod -l {SERVER_PODS}")
+    restart_servers()
     assert cluster_id() == new and own_entries() == {"saved", "recovered", "later"}
 
 
@@ -202,7 +213,7 @@ def all_volumes_lost() -> None:
     assert get("-n chancery configmap chancery-bundle")["data"]["bundle.crt"] == bundle["bundle.crt"]
     check_agent("after-restore")
     add_entry("newer")
-    kubectl(f"-n chancery delete pod -l {SERVER_PODS}")
+    restart_servers()
     assert cluster_id() == restored and own_entries() == saved | {"newer"}
 
     # Back to an earlier time.
@@ -239,7 +250,7 @@ def roots_changed_after_backup() -> None:
     assert published_roots() == current
 
     Release("chancery").helm({"recovery": {"acceptNewRoots": True}}, flags="")
-    kubectl(f"-n chancery delete pod -l {SERVER_PODS}")
+    restart_servers()
     cluster_id()
     until_logged("kept for a day")
     until("a new root beside the one in use", lambda: published_roots() > current)
@@ -253,7 +264,7 @@ def passphrase_lost() -> None:
     old, roots = cluster_id(), published_roots()
     until("full backup", lambda: runbook("backup full"))
     kubectl("-n chancery patch secret chancery-passphrase -p", json.dumps({"stringData": {"passphrase": os.urandom(32).hex()}}))
-    kubectl(f"-n chancery delete pod -l {SERVER_PODS}")
+    restart_servers()
     until_logged("the passphrase does not open it")
 
     restore = blocks("recovery.pod=0").rpartition("kubectl -n chancery rollout")[0]
