@@ -207,7 +207,7 @@ fn set_aside_unusable_keys(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Names the newest full backup of this server, because nobody can list the folder of a container without a shell.
+/// Names the newest full backup of this server, because the container has no shell to list the files.
 fn newest_own_backup(config: &Config) -> Option<String> {
     let files = config.backup.directory.as_ref()?.read_dir().ok()?;
     let paths = files.flatten().map(|file| file.path());

@@ -161,7 +161,8 @@ impl Difference {
                 // The pod starts again, and its own API server will answer.
                 Err(error) if set.is_some_and(|set| set.kubeconfig == map.kubeconfig) => {
                     return Err(error.context(
-                        "nothing was changed, because a root may have been revoked since",
+                        "nothing was changed, because a ConfigMap may show that a root was revoked after the backup. Let the \
+                         servers patch it, or remove it from kubernetes.bundle_config_maps",
                     ));
                 }
                 Err(error) => {
