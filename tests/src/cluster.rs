@@ -63,11 +63,27 @@ impl Node {
         metric(&self.metrics, chosen)
     }
 
+    /// Waits until its log contains `part`, and returns the log.
+    ///
+    /// # Errors
+    /// The log does not contain it within [`LIMIT`].
+    pub async fn logged(&self, part: &str) -> anyhow::Result<String> {
+        logged(&self.log, part).await
+    }
+
     /// Whether its process runs. After a test has killed the node, another program can have the same process ID.
     fn is_running(&self) -> bool {
         let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", self.pid));
         arguments.is_ok_and(|all| all.split('\0').any(|one| Path::new(one) == self.config))
     }
+}
+
+/// As [`Node::logged`], for any log file. A test must wait, because a client can see a change before its line is written.
+pub(crate) async fn logged(file: &Path, part: &str) -> anyhow::Result<String> {
+    let read = || std::fs::read_to_string(file);
+    let has_part = || async { Ok(Some(read()?).filter(|log| log.contains(part))) };
+    let log = eventually(&format!("{part:?} in the log"), LIMIT, has_part).await;
+    log.with_context(|| read().unwrap_or_default())
 }
 
 /// As [`Node::metric`], from the `host:port` of `/metrics`.

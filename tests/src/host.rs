@@ -136,6 +136,14 @@ impl Host {
         self.dir.path().join("data/agent.json")
     }
 
+    /// Waits until the agent's log contains `part`, and returns the log.
+    ///
+    /// # Errors
+    /// The log does not contain it in time.
+    pub async fn logged(&self, part: &str) -> anyhow::Result<String> {
+        crate::cluster::logged(&self.dir.path().join("log"), part).await
+    }
+
     /// The agent's log.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()

@@ -200,7 +200,7 @@ async fn agent_without_usable_proc_stops_before_it_uses_a_token_or_invitation() 
     ] {
         host.run_agent_under(wrapper, &["-joinToken", &token])?;
         ensure!(!host.ends().await?.success());
-        ensure!(host.log().contains(cause), "{}", host.log());
+        host.logged(cause).await?;
     }
 
     let invitation = host.dir().join("invitation");

@@ -482,11 +482,8 @@ async fn backup_restore_after_save_under_load_starts_cluster_that_rejects_old_no
     next.sync(next.connect(&nodes[2].api).await?).await?;
     let federated = text(&cluster.cli(&nodes[1], &["bundle", "list"])?);
     ensure!(federated.contains("other.org"), "{federated}");
-    let log = fs::read_to_string(&first.log)?;
-    ensure!(
-        log.contains("cluster_epoch") && log.contains(&old_cluster),
-        "not audited"
-    );
+    first.logged("cluster_epoch").await?;
+    first.logged(&old_cluster).await?;
 
     // A node of the old cluster with its old data reports why it stops, and does not disturb the
     // new one.

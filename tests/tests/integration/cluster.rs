@@ -467,11 +467,7 @@ async fn follower_behind_purged_log_catches_up_by_snapshot() -> anyhow::Result<(
         entry_ids(&back).await? == entry_ids(&there).await?,
         "entries are missing on the restarted member"
     );
-    let log = std::fs::read_to_string(&back.log)?;
-    ensure!(
-        log.contains("snapshot installed"),
-        "it caught up without a snapshot: the test proves nothing"
-    );
+    back.logged("snapshot installed").await?;
     let digest = |status: &serde_json::Value, id: &str| {
         let members = status["members"].as_array().cloned().unwrap_or_default();
         let member = members.into_iter().find(|m| m["id"] == id);
@@ -520,11 +516,15 @@ async fn new_member_after_large_writes_gets_a_snapshot_and_late_follower_the_log
             entry_ids(node).await? == expected,
             "node {id} lacks entries"
         );
-        let log = std::fs::read_to_string(&node.log)?;
-        ensure!(
-            log.contains("snapshot installed") == by_snapshot,
-            "node {id} should have installed a snapshot: {by_snapshot}"
-        );
+        if by_snapshot {
+            node.logged("snapshot installed").await?;
+        } else {
+            let log = std::fs::read_to_string(&node.log)?;
+            ensure!(
+                !log.contains("snapshot installed"),
+                "node {id} got a snapshot"
+            );
+        }
     }
     Ok(())
 }

@@ -240,9 +240,8 @@ async fn issuance_mode_change_under_load_fails_no_call() -> anyhow::Result<()> {
         direct > 0 && by_intermediates > 0,
         "the load must receive SVIDs of both modes"
     );
-    let log = std::fs::read_to_string(&nodes[0].log)?;
-    ensure!(log.contains("issuance_mode_set"), "it is audited");
-    ensure!(log.contains("intermediate_certified"), "it is audited");
+    nodes[0].logged("issuance_mode_set").await?;
+    nodes[0].logged("intermediate_certified").await?;
     Ok(())
 }
 
@@ -265,11 +264,6 @@ async fn issuance_mode_in_config_applies_at_bootstrap_only() -> anyhow::Result<(
     ensure!(mode(&cluster, &node, &["direct"])? == "The issuance mode is direct already.");
     cluster.restart(&node.id, &[])?;
     ensure!(mode(&cluster, &node, &[])? == "direct");
-    eventually("the log line about the configured mode", LIMIT, || async {
-        Ok(std::fs::read_to_string(&node.log)?
-            .contains(noted)
-            .then_some(()))
-    })
-    .await?;
+    node.logged(noted).await?;
     Ok(())
 }

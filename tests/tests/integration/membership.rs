@@ -176,11 +176,9 @@ async fn cluster_rejoin_removed_node_returns_with_new_id() -> anyhow::Result<()>
     })
     .await?;
     cluster.restart("3", &[])?;
-    let log = std::fs::read_to_string(&third.log)?;
-    ensure!(
-        log.contains("[cluster] join_token_file is no longer valid"),
-        "the token was not tried"
-    );
+    third
+        .logged("[cluster] join_token_file is no longer valid")
+        .await?;
     voters(&cluster, &first, &["1", "2", "4"]).await?;
     let back = cluster.node("4")?.clone();
     let renewed = cluster.token(&back).await?;
@@ -516,20 +514,17 @@ async fn diverged_node_exits_and_cannot_restart() -> anyhow::Result<()> {
     // Far enough in the log that the node has finished its start.
     let at = (applied.context("an index")? + 30).to_string();
     cluster.restart("3", &[("CHANCERY_FAULT_DIVERGE_AT", &at)])?;
-    let said = async |what: &str| {
-        eventually("the error in node 3's log", LIMIT, || async {
-            let log = std::fs::read_to_string(&third.log)?;
-            Ok(log.contains(what).then_some(()))
-        })
-        .await
-    };
     for number in 0..40 {
         let draft = cluster.entry("/p", &format!("/{number}"));
         cluster.create(&first, vec![draft]).await?;
     }
-    said("Error: the state of this node differs from that of the majority at log entry").await?;
+    third
+        .logged("Error: the state of this node differs from that of the majority at log entry")
+        .await?;
     ensure!(cluster.restart("3", &[]).is_err(), "node 3 started");
-    said(": the state of this node differs from that of the majority").await?;
+    third
+        .logged(": the state of this node differs from that of the majority")
+        .await?;
     // Node 1 does not sign between the digest of node 3 and that of node 2, which decides.
     eventually("a ready node 1", LIMIT, || async {
         let status = cluster.status(&first)?;

@@ -152,7 +152,7 @@ async fn recovery_waits_for_every_node_and_happens_once() -> anyhow::Result<()> 
     let _again = [lost, survivor, other].map(Server::start);
     ensure!(whole(&cluster, survivor).await? == new);
     ensure!(entries(survivor).await?.len() == 2);
-    ensure!(fs::read_to_string(&survivor.log)?.contains("[recovery] has no effect"));
+    survivor.logged("[recovery] has no effect").await?;
     Ok(())
 }
 

@@ -395,7 +395,6 @@ async fn admin_socket_reports_process_and_sets_log_level() -> anyhow::Result<()>
     })?;
     let node = cluster.nodes()[0].clone();
     let socket = connect_admin(&node.admin_socket).await?;
-    let log = || std::fs::read_to_string(&node.log);
 
     // The new level applies to the log.
     const SIGNED: &str = "Signed X509 SVID";
@@ -430,7 +429,7 @@ async fn admin_socket_reports_process_and_sets_log_level() -> anyhow::Result<()>
         .into_inner();
     assert_eq!((reply.current_level(), reply.launch_level()), (info, info));
     minted("/after").await?;
-    let log = log()?;
+    let log = node.logged(SIGNED).await?;
     let signed: Vec<&str> = log.lines().filter(|line| line.contains(SIGNED)).collect();
     let [only] = signed.as_slice() else {
         anyhow::bail!("signed lines: {signed:?}")

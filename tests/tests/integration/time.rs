@@ -149,11 +149,7 @@ async fn node_clock_year_ahead_keeps_its_authorities() -> anyhow::Result<()> {
     let mut before = [show("x509")?, show("jwt")?];
     // To this clock the authorities have expired.
     clocks.set(wrong, 365 * 24 * HOUR_MS)?;
-    eventually("a plan with the wrong clock", LIMIT, || async {
-        let log = std::fs::read_to_string(&wrong.log)?;
-        Ok(log.contains("does not rotate authorities").then_some(()))
-    })
-    .await?;
+    wrong.logged("does not rotate authorities").await?;
     let refused = cluster.cli(wrong, &["localauthority", "jwt", "prepare"])?;
     let error = text(&refused);
     ensure!(!refused.status.success(), "{error}");

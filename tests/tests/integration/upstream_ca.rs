@@ -137,11 +137,7 @@ async fn upstreamauthority_taint_marks_the_authority_below_the_root_at_once() ->
     let root = shown["old"]["upstream_authority_subject_key_id"].as_str();
     let root = root.context("an old root")?;
     cluster.json(node, &["upstreamauthority", "taint", "-subjectKeyID", root])?;
-    let is_marked = || async {
-        let log = std::fs::read_to_string(&node.log)?;
-        Ok(log
-            .contains("Server SVID signed using a tainted authority")
-            .then_some(()))
-    };
-    eventually("the taint to reach the server SVID", LIMIT, is_marked).await
+    node.logged("Server SVID signed using a tainted authority")
+        .await?;
+    Ok(())
 }

@@ -256,7 +256,7 @@ async fn agent_survives_a_hanging_node_and_the_loss_of_the_quorum() -> anyhow::R
     let wit = next(&mut wit_svids(&host).await?).await?;
     let mut stream = revocations(&host).await?;
     next(&mut stream).await?;
-    let log = host.log();
+    let log = host.logged("watching revocations").await?;
     let line = log.lines().rfind(|l| l.contains("watching revocations"));
     let line = line.context("the agent logs its node")?;
     let (watched, others): (Vec<_>, Vec<_>) =

@@ -397,7 +397,8 @@ async fn refusals_have_events_within_their_limit_and_no_event_has_a_secret() -> 
     let jwt = jwt["svid"]["token"].as_str().context("a token")?;
     let node_token = run(&cluster, node, "cluster token")?;
     let node_token = node_token.split_whitespace().max_by_key(|word| word.len());
-    let log = std::fs::read_to_string(&node.log)?;
+    node.logged("state_changed").await?;
+    let log = node.logged("call_refused").await?;
     let copies: String = log
         .lines()
         .filter(|line| line.contains("chancery::audit"))

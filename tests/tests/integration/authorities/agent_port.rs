@@ -27,11 +27,7 @@ async fn taint_server_svids_expire_during_the_wait_keeps_ports_open() -> anyhow:
     taint(first, &old.context("an authority")?).await??;
     let issued = format!("server SVID issued authority={next}");
     for node in cluster.nodes() {
-        let log = eventually(&issued, LIMIT, || async {
-            let log = std::fs::read_to_string(&node.log)?;
-            Ok(log.contains(&issued).then_some(log))
-        });
-        let log = log.await?;
+        let log = node.logged(&issued).await?;
         ensure!(!log.contains("Port closed"), "{log}");
     }
     Ok(())

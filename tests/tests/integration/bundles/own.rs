@@ -309,10 +309,15 @@ async fn bundle_prune_removes_only_expired_authorities() -> anyhow::Result<()> {
         pruned, expected,
         "the sequence number did not grow by one for each change"
     );
-    let logged = cluster.nodes().iter().any(|node| {
-        let log = std::fs::read_to_string(&node.log).unwrap_or_default();
-        log.contains("Pruning JWT signing key due to expiration")
+    let logged = eventually("the line of the node that pruned", LIMIT, || async {
+        let logs = cluster
+            .nodes()
+            .iter()
+            .map(|node| std::fs::read_to_string(&node.log));
+        let logs: String = logs.collect::<Result<_, _>>()?;
+        Ok(logs
+            .contains("Pruning JWT signing key due to expiration")
+            .then_some(()))
     });
-    assert!(logged, "{}", cluster.logs());
-    Ok(())
+    logged.await.with_context(|| cluster.logs())
 }

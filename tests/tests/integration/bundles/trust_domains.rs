@@ -113,8 +113,8 @@ async fn federation_relationship_written_on_one_node_is_visible_on_all() -> anyh
             ok(),
         ]
     );
-    let log = std::fs::read_to_string(&one.log)?;
-    assert!(log.contains("bundle not found for the endpoint SPIFFE ID trust domain"));
+    one.logged("bundle not found for the endpoint SPIFFE ID trust domain")
+        .await?;
     assert_eq!(
         get(two, "a.rel.test").await??.refresh_hint,
         300,

@@ -101,7 +101,6 @@ async fn key_manager_fault_stops_signing_until_restart() -> anyhow::Result<()> {
         running(node, 1.0).await?;
         ensure!(signs(node, 1).await? == authorities, "after {fault}");
     }
-    let log = std::fs::read_to_string(&node.log)?;
-    ensure!(log.contains("the signature does not verify"), "{log}");
+    node.logged("the signature does not verify").await?;
     Ok(())
 }

@@ -166,11 +166,8 @@ async fn upstream_plugin_fault_stops_only_rotation() -> anyhow::Result<()> {
         ensure!(signs(node, 2).await?[0] == root);
         upstream.0.set_fault("")?;
     }
-    let log = std::fs::read_to_string(&node.log)?;
-    ensure!(
-        log.contains("the upstream certified a different key"),
-        "{log}"
-    );
+    node.logged("the upstream certified a different key")
+        .await?;
     rotate(&cluster, node, "x509").await?;
     signs_under(node, &root).await
 }

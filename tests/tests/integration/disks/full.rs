@@ -246,8 +246,7 @@ async fn node_start_on_full_disk_uses_reserve_file() -> anyhow::Result<()> {
     ensure!(!reserve.exists(), "the reserve was not used");
     refused(&cluster, &node, "/refused").await?;
     signs(&agent, &node).await?;
-    let log = fs::read_to_string(&node.log)?;
-    ensure!(log.contains("the reserve file was removed"), "{log}");
+    node.logged("the reserve file was removed").await?;
 
     small.empty()?;
     accepted(&cluster, &node, "/again").await?;

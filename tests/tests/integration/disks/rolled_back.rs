@@ -36,13 +36,12 @@ async fn node_with_rolled_back_data_dir_catches_up_while_others_run() -> anyhow:
         std::fs::remove_dir_all(&node.data_dir)?;
         std::fs::rename(&image, &node.data_dir)?;
         cluster.restart(id, &[])?;
-        let log = std::fs::read_to_string(&node.log)?;
         for part in [
             "has seen a newer state of this node",
             "this node's data directory is an older copy",
             "caught up: this node votes again",
         ] {
-            ensure!(log.contains(part), "{part:?} is not in the log of {id}");
+            node.logged(part).await?;
         }
         let ids = entry_ids(&node).await?;
         ensure!(

@@ -39,10 +39,9 @@ async fn entry_prune_removes_only_expired_entries() -> anyhow::Result<()> {
         Ok((left == ["never", "future"]).then_some(()))
     })
     .await?;
-    let log = std::fs::read_to_string(&node.log)?;
     let line = "Pruned an expired registration spiffe_id=\"spiffe://example.org/expired-0\" \
                 parent_id=\"spiffe://example.org/p\" entry_id=\"expired-0\"";
-    ensure!(log.contains(line), "no {line:?} in\n{log}");
+    node.logged(line).await?;
     Ok(())
 }
 
@@ -95,7 +94,6 @@ async fn agent_prune_evicts_expired_agents_and_keeps_banned_ones() -> anyhow::Re
     let count = agents.count_agents(CountAgentsRequest::default()).await?;
     ensure!(count.into_inner().count == 1);
 
-    let log = std::fs::read_to_string(&node.log)?;
     let banned = format!(
         "Agent banned spiffe_id=spiffe://example.org{}",
         banned.path()
@@ -111,7 +109,7 @@ async fn agent_prune_evicts_expired_agents_and_keeps_banned_ones() -> anyhow::Re
         &banned,
         &alias,
     ] {
-        ensure!(log.contains(line), "no {line:?} in\n{log}");
+        node.logged(line).await?;
     }
     Ok(())
 }

@@ -211,12 +211,11 @@ async fn entry_update_with_invalid_items_returns_spire_error_for_each() -> anyho
     assert_eq!(get(&mut client, "two").await?.hint, "after");
 
     // The log message equals SPIRE's.
-    let log = std::fs::read_to_string(&node.log)?;
     for line in [
         "Invalid argument: failed to convert entry error=\"selector list is empty\" entry_id=\"one\"",
         "Failed to update entry entry_id=\"none\"",
     ] {
-        ensure!(log.contains(line), "no {line:?} in\n{log}");
+        node.logged(line).await?;
     }
     Ok(())
 }

@@ -39,7 +39,7 @@ async fn monitoring_page_shows_health_log_level_state_and_metrics() -> anyhow::R
     ))?;
     ensure!(serde_json::from_str::<Value>(&levels)?["current_level"] == "DEBUG");
     example.run("chancery-agent api fetch x509")?;
-    ensure!(example.host.log().contains("PID attested"));
+    example.host.logged("PID attested").await?;
 
     let metrics = example.run_block("curl -fsS http://127.0.0.1:8080/metrics")?;
     for series in [

@@ -37,11 +37,7 @@ async fn svid_stores_write_renew_and_delete_with_the_entry() -> anyhow::Result<(
     let field = |name| format!("<(bao kv get -mount=secret -field={name} svids/billing/prod)");
     let (certificate, key) = (field("x509SVID"), field("x509SVIDKey"));
     example.run(&format!("{bao}cmp <(openssl x509 -pubkey -noout -in {certificate}) <(openssl pkey -pubout -in {key})"))?;
-    ensure!(
-        example.host.log().contains("is not configured"),
-        "{}",
-        example.logs()
-    );
+    example.host.logged("is not configured").await?;
 
     example.rotate(async || Ok(()), async || Ok(())).await?;
     for (read, before) in [from_vault.as_str(), from_file].into_iter().zip(before) {

@@ -72,6 +72,6 @@ async fn systemd_attestor_returns_the_unit_also_after_the_bus_restarts() -> anyh
         drop(bus);
         systemd.abort();
     }
-    ensure!(example.host.log().contains("cannot connect to D-Bus"));
+    example.host.logged("cannot connect to D-Bus").await?;
     Ok(())
 }

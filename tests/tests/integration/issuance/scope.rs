@@ -155,8 +155,7 @@ async fn authority_scope_change_and_back_fails_no_call() -> anyhow::Result<()> {
     }
     let [handshakes, svids, _] = load.end().await?;
     println!("per-node to shared, leader killed: {handshakes} handshakes, {svids} SVIDs, 0 failed");
-    let log = std::fs::read_to_string(&nodes[1].log)?;
-    ensure!(log.contains("authority_scope_set"), "it is audited");
+    nodes[1].logged("authority_scope_set").await?;
     Ok(())
 }
 
@@ -318,12 +317,14 @@ async fn learner_without_token_signs_with_certified_intermediate() -> anyhow::Re
 
     // The node that certified an intermediate logs it.
     let of_learner = format!("node={id} ");
-    let mut audited = 0;
-    for node in &cluster.nodes()[..3] {
-        let log = std::fs::read_to_string(&node.log)?;
-        let reported = log.lines().filter(|l| l.contains("intermediate_certified"));
-        audited += reported.filter(|line| line.contains(&of_learner)).count();
-    }
-    ensure!(audited >= 2, "{audited} audit events");
-    Ok(())
+    eventually("two audit events about the learner", LIMIT, || async {
+        let mut audited = 0;
+        for node in &cluster.nodes()[..3] {
+            let log = std::fs::read_to_string(&node.log)?;
+            let reported = log.lines().filter(|l| l.contains("intermediate_certified"));
+            audited += reported.filter(|line| line.contains(&of_learner)).count();
+        }
+        Ok((audited >= 2).then_some(()))
+    })
+    .await
 }

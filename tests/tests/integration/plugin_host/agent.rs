@@ -49,7 +49,7 @@ async fn workload_attestor_plugin_that_fails_loses_only_its_selectors() -> anyho
         ensure!(plugin.events("configured").len() == starts, "{fault}");
     }
     let error = "workloadattestor(process): the test says no";
-    ensure!(host.log().contains(error), "{}", host.log());
+    host.logged(error).await?;
     host.kill()?;
     ended(&plugin).await
 }
@@ -120,7 +120,7 @@ async fn key_manager_plugin_keeps_the_key_through_renewals_and_restarts() -> any
     plugin.set_fault("")?;
     until("a renewal", || Ok(state(&host)?["chain"] != first["chain"])).await?;
     ensure!(plugin.events("generated agent-svid-A").len() == 1);
-    ensure!(host.log().contains("the signature does not match the key"));
+    host.logged("the signature does not match the key").await?;
 
     // The join token is used, so only the stored key can connect.
     host.kill()?;
@@ -141,7 +141,7 @@ async fn key_manager_plugin_keeps_the_key_through_renewals_and_restarts() -> any
         Ok(state(&host)?["id"].to_string().contains(&token))
     })
     .await?;
-    ensure!(host.log().contains("no key manager has the key"));
+    host.logged("no key manager has the key").await?;
     Ok(())
 }
 

@@ -38,8 +38,8 @@ async fn notifier_and_publisher_receive_bundles_only_on_the_leader() -> anyhow::
         recorded(plugin, "configured", 3).await?;
     }
     ensure!(leader.metric(|line| line.starts_with("spire_server_test_calls"))? >= 2.0);
-    let log = std::fs::read_to_string(&leader.log)?;
-    ensure!(log.contains("test plugin is configured") && log.contains("test plugin prints"));
+    leader.logged("test plugin is configured").await?;
+    leader.logged("test plugin prints").await?;
 
     cluster.signal(&leader.id, Signal::TERM.as_raw())?;
     recorded(&notifier, &bundle("loaded", 2), 1).await?;
@@ -135,7 +135,7 @@ async fn node_attestor_plugins_attest_each_name_once_in_the_cluster() -> anyhow:
     let mut copy = start("one", second)?;
     ensure!(!copy.ends().await?.success());
     let refusal = "nodeattestor(named): the name was used before";
-    ensure!(copy.log().contains(refusal), "{}", copy.log());
+    copy.logged(refusal).await?;
     ensure!(restarts(second)? == 0.0);
 
     // An ID of another trust domain. Join tokens still work.

@@ -78,7 +78,7 @@ async fn mint_on_each_node_returns_credentials_that_others_verify() -> anyhow::R
             ensure!(scene.introspect(other, &forged)?.1 == json!({"active": false}));
             // The audit log leads from the token to its minter and key.
             let jti = answer["jti"].as_str().context("a jti")?;
-            let log = std::fs::read_to_string(&node.log)?;
+            let log = node.logged(jti).await?;
             let event = log
                 .lines()
                 .find(|line| line.contains(jti))
