@@ -1,7 +1,5 @@
 //! The agent port stays open while agents learn a new root.
 
-use chancery_tests::cluster::{LIMIT, eventually};
-
 use super::*;
 
 /// Nodes wait only if an agent is attested.

@@ -1,6 +1,6 @@
 //! BatchUpdateEntry: field masks, revisions, and SPIRE's errors.
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::server::entry::v1::{BatchUpdateEntryRequest, GetEntryRequest};
 use chancery_api::spire::api::types;
