@@ -62,6 +62,17 @@ def get(line: str) -> Any:
     return json.loads(kubectl(f"get -o json {line}"))
 
 
+def delete_for_replacement(objects: str, namespace: str = "chancery") -> None:
+    """Deletes objects of a StatefulSet. kubectl's own wait can hang if they are replaced quickly under the same names."""
+
+    def uids(selection: str) -> set[str]:
+        return set(kubectl(f"-n {namespace} get {selection} --no-headers -o custom-columns=UID:.metadata.uid").split())
+
+    deleted = uids(objects)
+    kubectl(f"-n {namespace} delete {objects} --wait=false")
+    until(f"end of {objects}", lambda: not deleted & uids("pods,pvc"))
+
+
 def apply(kind: str, name: str, metadata: Json | None = None, **fields: Any) -> None:
     version = "spire.spiffe.io/v1alpha1" if kind.startswith("Cluster") else "v1"
     manifest = {"apiVersion": version, "kind": kind, "metadata": {"name": name} | (metadata or {})} | fields

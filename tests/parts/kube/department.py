@@ -56,7 +56,7 @@ def replace_volume(number: int) -> None:
     pod = f"chancery-server-{number}"
     old = voters()[pod]
     SERVERS.add_volumes(1)
-    SERVERS.kubectl(f"delete pvc/data-{pod} pod/{pod}")
+    SERVERS.delete_for_replacement(f"pvc/data-{pod} pod/{pod}")
     until("new voter", lambda: len(now := voters()) == 3 and now[pod] != old)
 
 
@@ -124,7 +124,7 @@ def restore_parent(parent: Release, socket: Path) -> None:
     until("full backup", lambda: parent.shell(blocks("backup full")))
     before, published = at_host(), parent.kubectl("get configmap chancery-bundle -o jsonpath={.data}")
     parent.add_volumes(3)
-    parent.kubectl("delete " + " ".join(f"pvc/data-chancery-server-{pod} pod/chancery-server-{pod}" for pod in range(3)))
+    parent.delete_for_replacement(" ".join(f"pvc/data-chancery-server-{pod} pod/chancery-server-{pod}" for pod in range(3)))
     until("servers that stand by", lambda: "cluster_not_founded" in failure(lambda: parent.chancery("status -check")))
     SHOP.check_handshakes()
     assert (at_host(), parent.kubectl("get configmap chancery-bundle -o jsonpath={.data}")) == (before, published)
@@ -175,7 +175,7 @@ def department_restored_after_theft() -> None:
         assert current.isdisjoint(stolen)
         until("the parent's new root", lambda: published() == current)
         SERVERS.add_volumes(3)
-        SERVERS.kubectl("delete " + " ".join(f"pvc/data-chancery-server-{pod} pod/chancery-server-{pod}" for pod in range(3)))
+        SERVERS.delete_for_replacement(" ".join(f"pvc/data-chancery-server-{pod} pod/chancery-server-{pod}" for pod in range(3)))
         until("servers that stand by", lambda: "cluster_not_founded" in failure(lambda: SERVERS.chancery("status -check")))
 
         prepare = blocks("CLUSTER=$(kubectl -n chancery get", "generic recovery-key", "BACKUP=chancery.age")
@@ -218,7 +218,7 @@ def namespace_deleted() -> None:
         manifests = run("helm", "get", "manifest", "chancery", "-n", "deleted")
         run("kubectl", "replace", "-f", "-", stdin=manifests)
         servers.helm({"recovery": {"clusterID": ""}}, flags="--force-conflicts")
-        servers.kubectl("delete pod -l app.kubernetes.io/component=server")
+        servers.delete_for_replacement("pod -l app.kubernetes.io/component=server")
         command = until("servers that stand by", start_anew_command)
         assert record() == first
         kubectl(command)

@@ -3,7 +3,16 @@
 import json
 import time
 
-from cluster import Json, chancery, entries, get, kubectl, run, until
+from cluster import (
+    Json,
+    chancery,
+    delete_for_replacement,
+    entries,
+    get,
+    kubectl,
+    run,
+    until,
+)
 
 KEPT = "the last valid spec still applies"
 
@@ -27,7 +36,7 @@ def template_typo() -> None:
         assert KEPT in kubectl("describe clusterspiffeid web").partition("Events:")[2]
         assert entries() == before
     events = len(get("events --field-selector reason=CannotBeApplied")["items"])
-    kubectl(f"-n chancery delete pod {leader_pod()}")
+    delete_for_replacement(f"pod {leader_pod()}")
     until("Event of the new leader", lambda: len(get("events --field-selector reason=CannotBeApplied")["items"]) > events)
     until("condition", lambda: KEPT in chancery("cluster status"))
     assert until("entries", entries) == before

@@ -3,7 +3,7 @@
 import re
 from concurrent.futures import ThreadPoolExecutor, wait
 
-from cluster import DIR, apply, chancery, kubectl, run, until
+from cluster import DIR, apply, chancery, delete_for_replacement, run, until
 from release import Release
 
 SERVERS = Release("chancery")
@@ -39,7 +39,7 @@ def mounted_bundle() -> None:
     assert not rotated & old
 
     SERVERS.add_volumes(1)
-    kubectl("-n chancery delete pvc/data-chancery-server-2 pod/chancery-server-2")
+    delete_for_replacement("pvc/data-chancery-server-2 pod/chancery-server-2")
     assert verify(until("SVID from the new member", lambda: mint(2), 300)) in rotated
     SERVERS.kubectl("delete pod verifier --now")
     SERVERS.members()

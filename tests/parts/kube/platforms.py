@@ -99,5 +99,5 @@ def replace_volume(servers: Release) -> None:
     """A new member needs the cluster secret that the others have."""
     before = servers.members()
     servers.add_volumes(1)
-    servers.kubectl("delete pvc/data-chancery-server-1 pod/chancery-server-1")
+    servers.delete_for_replacement("pvc/data-chancery-server-1 pod/chancery-server-1")
     until("new member", lambda: len(now := servers.members()) == 3 and len(now & before) == 2)

@@ -17,6 +17,7 @@ from cluster import (
     add_volumes,
     apply,
     chancery,
+    delete_for_replacement,
     documented,
     entries,
     failure,
@@ -99,19 +100,12 @@ def own_entries() -> set[str]:
 def lose_volumes(prefix: str, *pods: int) -> None:
     """The pods start again with empty volumes."""
     add_volumes(prefix, len(pods))
-    kubectl("-n chancery delete " + " ".join(f"pvc/data-chancery-server-{pod} pod/chancery-server-{pod}" for pod in pods))
+    delete_for_replacement(" ".join(f"pvc/data-chancery-server-{pod} pod/chancery-server-{pod}" for pod in pods))
     until("new pods", lambda: [kubectl(f"-n chancery exec chancery-server-{pod} -- chancery --version") for pod in pods])
 
 
 def restart_servers() -> None:
-    """kubectl's own wait can hang if the StatefulSet replaces a pod quickly."""
-
-    def pods() -> set[str]:
-        return {pod["metadata"]["uid"] for pod in get(f"-n chancery pod -l {SERVER_PODS}")["items"]}
-
-    before = pods()
-    kubectl(f"-n chancery delete pod -l {SERVER_PODS} --wait=false")
-    until("new pods", lambda: len(pods() - before) == len(before))
+    delete_for_replacement(f"pod -l {SERVER_PODS}")
 
 
 def back_up(job: str) -> Json:

@@ -14,6 +14,7 @@ from cluster import (
     Json,
     add_volumes,
     apply,
+    delete_for_replacement,
     get,
     kubectl,
     read_page,
@@ -39,6 +40,9 @@ class Release:
 
     def kubectl(self, line: str) -> str:
         return kubectl(f"-n {self.namespace} {line}")
+
+    def delete_for_replacement(self, objects: str) -> None:
+        delete_for_replacement(objects, self.namespace)
 
     def chancery(self, line: str) -> str:
         return self.kubectl(f"exec chancery-server-0 -- chancery {line}")

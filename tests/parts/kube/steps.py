@@ -13,7 +13,7 @@ from agent_rollout import agent_rollout
 from agents_only import agents_only
 from attestation import bad_tokens, selectors
 from cluster import CHART, DIR, SERVERS, Api, Json, add_volumes, agent, agent_folder, apply, chancery, documented, entries, failure, get, helm
-from cluster import kubectl, logged, pod_token, process, run, until, until_serving
+from cluster import delete_for_replacement, kubectl, logged, pod_token, process, run, until, until_serving
 from delegation import broker, secret_store
 from department import department, department_restored_after_theft, namespace_deleted, parent_volumes_lost
 from from_spire import from_spire
@@ -136,7 +136,7 @@ def agent_config_typo() -> None:
 
 def leader_deleted() -> None:
     before = ids(), entries()
-    kubectl(f"-n chancery delete pod {next(pod for pod, member in members(3).items() if member['leads'])}")
+    delete_for_replacement(f"pod {next(pod for pod, member in members(3).items() if member['leads'])}")
     assert (ids(), entries()) == before
 
 
@@ -161,7 +161,7 @@ def rollout() -> None:
 def volume_lost() -> None:
     before = ids()
     add_volumes("new", 1)
-    kubectl("-n chancery delete pvc/data-chancery-server-0 pod/chancery-server-0")
+    delete_for_replacement("pvc/data-chancery-server-0 pod/chancery-server-0")
     until("new member", lambda: ids()["chancery-server-0"] not in before.values())
     assert len(ids().items() & before.items()) == 2
 

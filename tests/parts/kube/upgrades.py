@@ -38,12 +38,12 @@ def check_stuck_rollout(servers: Release, chart: str = CHART) -> None:
         kill(container)
         until("restart", lambda n=number, old=container: servers.pod(n)["status"]["containerStatuses"][0]["restartCount"] > old["restartCount"])
         until("ready server", lambda n=number: is_ready(servers.pod(n)))
-    servers.kubectl("delete pod chancery-server-0")
+    servers.delete_for_replacement("pod chancery-server-0")
     until("ready server", lambda: is_ready(servers.pod(0)))
     until("write", lambda: servers.chancery("token generate"))
 
     run("helm", "rollback", "chancery", "-n", servers.namespace)
-    servers.kubectl("delete pod chancery-server-2")
+    servers.delete_for_replacement("pod chancery-server-2")
     servers.kubectl("rollout status statefulset/chancery-server --timeout 5m")
 
 
@@ -66,7 +66,7 @@ def changed_annotation() -> None:
     run("kubectl", "-n", servers.namespace, "annotate", "--overwrite", "pod", "chancery-server-2", f"chancery.toml={changed}")
     kill(pod["status"]["containerStatuses"][0])
     until("error of server 2", lambda: "CHANCERY_CONFIG_SHA256" in servers.kubectl("logs chancery-server-2"))
-    servers.kubectl("delete pod chancery-server-2")
+    servers.delete_for_replacement("pod chancery-server-2")
     until("ready server", lambda: is_ready(servers.pod(2)))
 
 

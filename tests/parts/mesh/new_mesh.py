@@ -97,7 +97,7 @@ def select_server(pod: str | None) -> None:
 def replace_volume() -> None:
     """As soon as the new server is ready, it signs for `web`. The other proxies may not have renewed since."""
     SERVERS.add_volumes(1)
-    SERVERS.kubectl("delete pvc/data-chancery-server-2 pod/chancery-server-2")
+    SERVERS.delete_for_replacement("pvc/data-chancery-server-2 pod/chancery-server-2")
     until("ready server", lambda: SERVERS.kubectl("wait pod/chancery-server-2 --for condition=Ready --timeout 30s"), 600)
     select_server("chancery-server-2")
     restart("web")
